@@ -1,7 +1,7 @@
 //! The Rust client for holdfast, a coordination server for fleets of machines.
 //!
-//! Start with the [`client`] module. It has typed interfaces for variables, locks, services, nodes and events, and it
-//! can call any method by name:
+//! Start with the [`client`] module. It has typed interfaces for variables, locks, services, nodes and events, a
+//! typed call for each of its [`methods`](client::methods), and a call for any method by name:
 //!
 //! ```no_run
 //! use holdfast::client::{Client, Settings};
@@ -122,13 +122,16 @@
 ///
 /// # Adding to the server
 ///
+/// A method takes a declaration in `wire/methods.rs`, and a row with its handler in `api/methods.rs`. The compiler checks
+/// the rest: callers pass the declaration, and the handler takes a `Call` of it.
+///
 /// A replicated resource takes four new files, each with a `mod` line in its parent:
 ///
 /// | New file | Contents | Register it in |
 /// |---|---|---|
 /// | `wire/body/x.rs` | requests and replies | `wire/entry.rs`: a row per log command |
 /// | `state/x.rs` | the table, its commands and its `Section` | `state/mod.rs`: a field, and an arm per command; `state/section.rs`: a tag; `state/snapshot/sections.rs`: a row |
-/// | `api/x.rs` | handlers | `wire/methods.rs` and `api/methods.rs`: a row per method |
+/// | `api/x.rs` | handlers | as above |
 /// | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
 ///
 /// Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in

@@ -18,6 +18,7 @@ use crate::wire::body::node_agent::{Claimant, NodePingRequest};
 use crate::wire::body::node_call::{AgentFields, NodeUpdateResponse};
 use crate::wire::body::registration::{OwnRights, token_digest};
 use crate::wire::entry::check::printable;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
@@ -407,7 +408,12 @@ impl Agent {
     /// Returns the call that removes the node, unless the agent has never reached a server or its node is another's.
     pub(crate) fn departure(&self) -> Option<Action> {
         let body = self.host.info().filter(|_| self.sends_pings())?.departure();
-        Some(Action::Call { channel: Channel::Leave, method: "Node.UpdateStatus", body, limit: DEPARTURE_LIMIT })
+        Some(Action::Call {
+            channel: Channel::Leave,
+            method: methods::NodeUpdateStatus::NAME,
+            body,
+            limit: DEPARTURE_LIMIT,
+        })
     }
 
     /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the

@@ -19,6 +19,7 @@ use crate::conn::Refusal;
 use crate::wire::body::node_agent::{Claimant, NODE_HELD};
 use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::class::{Class, ErrorKind};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::requests::{HostInfo, decode};
@@ -171,10 +172,10 @@ impl Registration {
         };
         let (method, body, limit) = match request {
             Request::Register { takes_over } => {
-                ("Node.Register", info.registration(self.token(step, info), takes_over), REGISTER_LIMIT)
+                (methods::NodeRegister::NAME, info.registration(self.token(step, info), takes_over), REGISTER_LIMIT)
             }
-            Request::Heartbeat => ("Node.UpdateStatus", info.heartbeat(false), HEARTBEAT_LIMIT),
-            Request::AskHolder => ("Holdfast.NodeHolder", info.holder_query(), ASK_LIMIT),
+            Request::Heartbeat => (methods::NodeUpdateStatus::NAME, info.heartbeat(false), HEARTBEAT_LIMIT),
+            Request::AskHolder => (methods::NodeHolder::NAME, info.holder_query(), ASK_LIMIT),
         };
         self.in_flight = Some(request);
         step.actions.push(Action::Call { channel: Channel::Node, method, body, limit });
@@ -194,7 +195,7 @@ impl Registration {
             let body = info.heartbeat(true);
             step.actions.push(Action::Call {
                 channel: Channel::Leave,
-                method: "Node.UpdateStatus",
+                method: methods::NodeUpdateStatus::NAME,
                 body,
                 limit: LEAVE_LIMIT,
             });

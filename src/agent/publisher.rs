@@ -20,11 +20,12 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::state::service::id_hash;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::{PUBLISH, PUBLISH_PART, PublishedChecks, RegisteredService};
+use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
 use crate::wire::body::registration::OwnRights;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Msg, Raw};
 
 use self::part::Selection;
@@ -248,7 +249,7 @@ impl Publisher {
         };
         let left_out =
             checks.instances().iter().take_while(|_| covered.is_none()).skip(keys.len()).map(named).collect();
-        let method = if covered.is_some() { PUBLISH_PART } else { PUBLISH };
+        let method = if covered.is_some() { methods::ServicePublishPart::NAME } else { methods::ServicePublish::NAME };
         self.in_flight = Some(Sent { instances: selected().map(named).collect(), left_out, covered });
         step.actions.push(Action::Call {
             channel: Channel::Services,

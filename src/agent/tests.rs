@@ -30,7 +30,6 @@ const SERVICE_TOKEN: &str = "5ec0de00-0000-4000-8000-000000000002";
 const REGISTER: &str = "Node.Register";
 const HEARTBEAT: &str = "Node.UpdateStatus";
 const ASK: &str = "Holdfast.NodeHolder";
-const PUBLISH: &str = "Holdfast.ServicePublish";
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -104,7 +103,12 @@ impl Rig {
             agent: Agent::new(Instant::ZERO, HostSettings::default(), Arc::new(setup), Checks::default()),
             now: Instant::ZERO,
             rng: Rng::from_seed(1),
-            answers: [(REGISTER, ttl(seconds(12))), (HEARTBEAT, ttl(seconds(12))), (PUBLISH, published)].into(),
+            answers: [
+                (REGISTER, ttl(seconds(12))),
+                (HEARTBEAT, ttl(seconds(12))),
+                ("Holdfast.ServicePublish", published),
+            ]
+            .into(),
             probe: Some(Ok(())),
             address: "10.0.0.7",
             calls: Vec::new(),
@@ -213,7 +217,10 @@ impl Rig {
 
     /// Returns the first instance of each publication.
     fn published(&self) -> Vec<PublishedService> {
-        self.sent::<ServicePublishRequest>(PUBLISH).into_iter().map(|sent| sent.services[0].clone()).collect()
+        self.sent::<ServicePublishRequest>("Holdfast.ServicePublish")
+            .into_iter()
+            .map(|sent| sent.services[0].clone())
+            .collect()
     }
 
     fn healths(&self) -> Vec<Option<bool>> {
@@ -261,10 +268,13 @@ fn the_revocation_of_a_token_of_an_instance_is_noticed_within_half_a_minute() {
     for _ in 0..20 {
         rig.calls.clear();
         rig.run(seconds(30));
-        assert!(rig.calls.iter().any(|(method, _)| *method == PUBLISH));
+        assert!(rig.calls.iter().any(|(method, _)| *method == "Holdfast.ServicePublish"));
     }
     let refused = vec![RefusedService::default()];
-    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
+    rig.answers.insert(
+        "Holdfast.ServicePublish",
+        Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())),
+    );
     rig.run(seconds(30));
     assert!(rig.agent.is_refused("api"));
 }
@@ -318,7 +328,7 @@ fn a_reload_keeps_the_health_of_unchanged_checks_only() {
 #[test]
 fn a_retry_carries_the_current_health_and_is_repeated_after_an_unknown_outcome() {
     let mut rig = Rig::settled();
-    rig.answers.insert(PUBLISH, None);
+    rig.answers.insert("Holdfast.ServicePublish", None);
     rig.probe = Some(Err("refused".into()));
     rig.run(seconds(10));
     rig.probe = Some(Ok(()));
@@ -339,8 +349,8 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
     let refused = vec![RefusedService { position: 0, reason: "no right".into() }];
     let partial = Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
     for (method, answer, condition) in [
-        (PUBLISH, partial, "services_refused"),
-        (PUBLISH, Some(Err("all servers must run this version first")), "services_unpublished"),
+        ("Holdfast.ServicePublish", partial, "services_refused"),
+        ("Holdfast.ServicePublish", Some(Err("all servers must run this version first")), "services_unpublished"),
         (REGISTER, Some(Err("Permission denied")), "node_not_registered"),
     ] {
         let mut rig = Rig::new(setup());
@@ -364,7 +374,7 @@ fn a_shortage_is_logged_once_and_delays_a_failed_check_only_briefly() {
         let mut rig = Rig::settled();
         rig.probe = Some(Err("refused".into()));
         for error in ["writes are refused: 20 bytes are free", "writes are refused: 7 bytes are free"] {
-            rig.fail(PUBLISH, error);
+            rig.fail("Holdfast.ServicePublish", error);
             rig.run(seconds(100 + 3 * round));
         }
         assert_eq!(rig.log.iter().filter(|line| line.contains("writes are refused")).count(), 1);
@@ -381,10 +391,10 @@ fn a_new_token_replaces_the_one_in_use_only_when_the_servers_accept_it() {
         [("new", "", None, &[][..]), ("typo", "it is unknown", Some("typo"), &["node_token_refused"])]
     {
         let reply = ServicePublishResponse { token_refusal: Some(verdict.into()), ..Default::default() };
-        rig.answers.insert(PUBLISH, Some(Ok(reply.to_bytes())));
+        rig.answers.insert("Holdfast.ServicePublish", Some(Ok(reply.to_bytes())));
         rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token(token.into())), ..setup() }));
         rig.run(seconds(60));
-        let last = rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap();
+        let last = rig.sent::<ServicePublishRequest>("Holdfast.ServicePublish").pop().unwrap();
         assert_eq!((&*last.service_token, last.new_token.as_deref()), ("new", offered));
         assert_eq!(rig.conditions(), conditions);
     }

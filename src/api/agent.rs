@@ -8,10 +8,13 @@ use crate::wire::body::node_call::AllocTarget;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{NO_LEADER, PERMISSION_DENIED, with_status};
+use crate::wire::methods::{
+    AgentMonitor, AgentSelf, ForceLeave, HoldfastDrain, HoldfastJoin, HoldfastReload, RpcMethod,
+};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
-use super::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use super::answer::{Call, HandlerError, HandlerResult, arguments, coded};
 use super::auth::access::access;
 use super::node::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::outcome::{Effect, MonitorOptions, Outcome, Reply, StreamOutcome};
@@ -19,9 +22,9 @@ use super::stream_error::{refuse, stream_error};
 use super::{Ctx, Request, ServerEntry};
 
 /// Agent.Monitor: streams the log of a node or of this server.
-pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
+pub(super) fn monitor(request: &Call<'_, AgentMonitor>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let no = |code: u16, text: &str| refuse(request.method, code, text);
-    let args: MonitorRequest = match arguments(request) {
+    let args = match request.arguments() {
         Ok(args) => args,
         Err(error) => return no(500, &error.to_string()),
     };
@@ -52,7 +55,7 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
 pub(crate) fn monitor_of_node(argument: &[u8]) -> StreamOutcome {
     let args = MonitorRequest::from_bytes(argument).ok();
     let outcome = args.and_then(|args| Some(own_log(&args, level(&args.log_level)?)));
-    outcome.unwrap_or_else(|| refuse("Agent.Monitor", 400, "Unknown log level"))
+    outcome.unwrap_or_else(|| refuse(AgentMonitor::NAME, 400, "Unknown log level"))
 }
 
 fn own_log(args: &MonitorRequest, level: log::Level) -> StreamOutcome {
@@ -78,26 +81,26 @@ fn may_listen(args: &MonitorRequest, state: &State, ctx: &Ctx) -> Result<(), &'s
 }
 
 /// Holdfast.AgentSelf: the effective configuration, without secrets, and statistics.
-pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(super) fn agent_self(request: &Call<'_, AgentSelf>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.agent_read())?;
-    Ok(body(&AgentSelfResponse {
+    Ok(request.reply(&AgentSelfResponse {
         config_json: ctx.server.config_json.to_string(),
         stats_json: ctx.stats_json.as_deref().unwrap_or("{}").to_owned(),
     }))
 }
 
 /// Holdfast.Join: servers join by their configuration.
-pub(super) fn join(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(super) fn join(request: &Call<'_, HoldfastJoin>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     let error = "servers join by their configuration: cluster.join".to_owned();
-    Ok(body(&JoinResponse { error, ..JoinResponse::default() }))
+    Ok(request.reply(&JoinResponse { error, ..JoinResponse::default() }))
 }
 
 /// Holdfast.ForceLeave: there is no gossip that could remember a server that left. A member would stay, so its name is
 /// refused.
-pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(super) fn force_leave(request: &Call<'_, ForceLeave>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     if let Some(member) = text_at(request.body, &["Name"]).and_then(|name| server_named(name, ctx)) {
         let remedy = "\"holdfast operator raft remove-peer\" removes a member";
@@ -114,13 +117,13 @@ fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Han
 }
 
 /// Holdfast.Reload: as SIGHUP does. The server replaces the reply with the result of the reload.
-pub(super) fn reload(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(super) fn reload(request: &Call<'_, HoldfastReload>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply { effects: vec![Effect::Reload], ..Reply::default() }))
 }
 
 /// Holdfast.Drain: as SIGTERM does.
-pub(super) fn drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(super) fn drain(request: &Call<'_, HoldfastDrain>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply { effects: vec![Effect::Drain], ..Reply::default() }))
 }

@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
 use std::time::Duration;
 
 use ring::digest;
@@ -13,6 +15,7 @@ use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::VERSION;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
+use crate::wire::methods::{RpcMethod, Unary};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
 use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult, Shown};
@@ -81,6 +84,33 @@ pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
         Err(HandlerError::Text(kind, text)) => Reply::error(kind, text),
         Err(HandlerError::Arguments(error)) => Reply::of(ReplyResult::BadArguments(error.to_string())),
     })
+}
+
+/// A request to the method `M`. The declaration of that method gives the types of the arguments and of the reply.
+pub(super) struct Call<'a, M>(&'a Request<'a>, PhantomData<M>);
+
+impl<'a, M: RpcMethod> Call<'a, M> {
+    pub(super) fn of(request: &'a Request<'a>) -> Self {
+        Call(request, PhantomData)
+    }
+
+    pub(super) fn arguments(&self) -> Result<M::Request, DecodeError> {
+        arguments(self.0)
+    }
+}
+
+impl<M: Unary> Call<'_, M> {
+    pub(super) fn reply(&self, reply: &M::Reply) -> Outcome {
+        body(reply)
+    }
+}
+
+impl<'a, M> Deref for Call<'a, M> {
+    type Target = Request<'a>;
+
+    fn deref(&self) -> &Request<'a> {
+        self.0
+    }
 }
 
 /// Decodes a request's arguments, using memory proportional to their encoded size.

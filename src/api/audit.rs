@@ -256,7 +256,7 @@ impl Extract {
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
         subject.who = super::auth::name::name_of_accessor(&subject.accessor, state);
         subject.machine = state.machine_of_token(&subject.accessor).unwrap_or_default().to_owned();
-        if method.starts_with("Holdfast.KV") || method == "Holdfast.Catalog" {
+        if methods::Row::of(method).of_consul {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
         }
         // People give the secret of a token where its accessor is wanted.

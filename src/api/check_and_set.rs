@@ -7,10 +7,11 @@ use crate::state::State;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::entry::Command;
 use crate::wire::entry::object::ObjectWrite;
+use crate::wire::methods::RpcMethod;
 use crate::wire_structs;
 
 use super::acl::{policies, roles};
-use super::answer::{HandlerResult, arguments, coded};
+use super::answer::{Call, HandlerResult, arguments, coded};
 use super::outcome::Outcome;
 use super::{Ctx, Request, namespace};
 
@@ -24,7 +25,7 @@ wire_structs! {
 }
 
 /// The handler of one of Nomad's methods.
-type Handler = fn(&Request<'_>, &State, &Ctx) -> HandlerResult;
+type Handler<M> = fn(&Call<'_, M>, &State, &Ctx) -> HandlerResult;
 
 /// Holdfast.PolicyCas.
 pub(super) fn put_policy(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -57,9 +58,9 @@ pub(super) fn delete_namespace(request: &Request<'_>, state: &State, ctx: &Ctx) 
 }
 
 /// Runs `unguarded`, and proposes its write as a check-and-set instead.
-fn guarded(unguarded: Handler, request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+fn guarded<M: RpcMethod>(unguarded: Handler<M>, request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let guard: Guard = arguments(request)?;
-    let outcome = unguarded(request, state, ctx)?;
+    let outcome = unguarded(&Call::of(request), state, ctx)?;
     let Some(check_index) = guard.check_index else {
         return Err(coded(400, "missing CheckIndex: give the object's ModifyIndex, or 0 if it must not exist"));
     };

@@ -2,17 +2,18 @@
 //!
 //! Source: Nomad `nomad/event_endpoint.go`.
 
+use crate::api::answer::Call;
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::events::{TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
-use crate::wire::body::event::{EventStreamRequest, means_from_now};
+use crate::wire::body::event::means_from_now;
 use crate::wire::class::PERMISSION_DENIED;
+use crate::wire::methods::EventStream;
 
-use super::answer::arguments;
+use super::Ctx;
 use super::auth::access::{AuthError, Authorization, identify};
 use super::outcome::{EventFilter, StreamOutcome, VariablePermissions};
 use super::stream_error::refuse;
-use super::{Ctx, Request};
 
 /// Maximum number of topics and keys in a subscription, combined.
 pub(crate) const MAX_TOPIC_KEYS: usize = 1024;
@@ -21,8 +22,8 @@ pub(crate) const MAX_TOPIC_KEYS: usize = 1024;
 pub(crate) const RESUBSCRIBE: &str = "subscription closed by server, client should resubscribe";
 
 /// Event.Stream. An unknown topic is not an error; it just has no events.
-pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
-    let args: EventStreamRequest = match arguments(request) {
+pub(super) fn stream(request: &Call<'_, EventStream>, state: &State, ctx: &Ctx) -> StreamOutcome {
+    let args = match request.arguments() {
         Ok(args) => args,
         Err(error) => return refuse(request.method, 500, &error.to_string()),
     };

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use crate::api::methods::{Row, Served};
 use crate::state::State;
 use crate::wire::body::kv::KvListRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{VariablesListResponse, VariablesReadRequest, VariablesReadResponse};
 use crate::wire::class::split_status;
-use crate::wire::export::{ExportPart, ExportedVariable, KV_EXPORT};
+use crate::wire::export::{ExportPart, ExportedVariable};
+use crate::wire::methods;
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::patch::text_at;
 
@@ -16,7 +18,7 @@ use super::auth::access::access;
 use super::operator::archive_stream::ArchiveStream;
 use super::operator::snapshot::{check_served_here, refuse};
 use super::outcome::{Outcome, Reply, ReplyResult, StreamOutcome};
-use super::{Caller, Ctx, Request, method, run_call, stream_error};
+use super::{Caller, Ctx, Request, run_call, served, stream_error};
 
 /// Maximum number of keys, and of variables, in one message.
 const PART_KEYS: i32 = 4096;
@@ -35,21 +37,20 @@ struct Export {
 }
 
 impl Export {
-    fn call(&self, name: &str, request: &impl Msg) -> Result<Arc<[u8]>, String> {
-        let method = method(name).map_err(|unknown| unknown.0)?;
-        match run_call(method, &request.to_bytes(), 0, &self.caller, true, &self.state, &self.ctx) {
+    fn call<M: Served>(&self, method: M, request: &M::Request) -> Result<Arc<[u8]>, String> {
+        match run_call(served(method), &request.to_bytes(), 0, &self.caller, true, &self.state, &self.ctx) {
             Outcome::Reply(Reply { result: ReplyResult::Body(body), .. }) => Ok(body),
             Outcome::Reply(Reply { result: ReplyResult::Error(text) | ReplyResult::BadArguments(text), .. }) => {
                 Err(text)
             }
-            _ => Err(format!("{name} has not answered")),
+            _ => Err(format!("{} has not answered", M::NAME)),
         }
     }
 
     /// Returns a message with keys, and the token of the next page.
     fn keys(&self, query: &QueryOptions) -> Result<(ExportPart, String), String> {
         let query = QueryOptions { per_page: PART_KEYS, ..query.clone() };
-        let page = self.call("Holdfast.KVList", &KvListRequest { query, ..KvListRequest::default() })?;
+        let page = self.call(methods::KvList, &KvListRequest { query, ..KvListRequest::default() })?;
         let next = text_at(&page, &["NextToken"]).unwrap_or_default().to_owned();
         Ok((ExportPart { keys: Some(Raw(page)), ..ExportPart::default() }, next))
     }
@@ -57,8 +58,8 @@ impl Export {
     /// Returns a message with variables, and the token of the next page.
     fn variables(&self, query: &QueryOptions) -> Result<(ExportPart, String), String> {
         let list = |per_page| {
-            let page =
-                self.call("Variables.List", &GenericRequest { query: QueryOptions { per_page, ..query.clone() } })?;
+            let page = self
+                .call(methods::VariablesList, &GenericRequest { query: QueryOptions { per_page, ..query.clone() } })?;
             VariablesListResponse::from_bytes(&page).map_err(|error| error.to_string())
         };
         let (mut page, mut part, mut bytes) = (list(PART_VARIABLES)?, ExportPart::default(), 0);
@@ -69,11 +70,12 @@ impl Export {
             }
             let (namespace, path) = (listed.namespace, listed.path);
             let query = QueryOptions { namespace: namespace.clone(), ..query.clone() };
-            let read =
-                self.call("Variables.Read", &VariablesReadRequest { path: path.clone(), query }).and_then(|body| {
+            let read = self.call(methods::VariablesRead, &VariablesReadRequest { path: path.clone(), query }).and_then(
+                |body| {
                     bytes += body.len();
                     VariablesReadResponse::from_bytes(&body).map_err(|error| error.to_string())
-                });
+                },
+            );
             let error = read.as_ref().err().cloned().unwrap_or_default();
             let items = read.ok().and_then(|reply| reply.data?.items).unwrap_or_default();
             part.variables.push(ExportedVariable { namespace, path, items, error });
@@ -110,7 +112,7 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     }
     let QueryOptions { region, namespace, prefix, auth_token, .. } = query;
     let mut export = Export {
-        of_keys: request.method == KV_EXPORT,
+        of_keys: Row::of(request.method).of_consul,
         query: Some(QueryOptions { region, namespace, prefix, auth_token, ..QueryOptions::default() }),
         caller: request.caller.clone(),
         state: state.clone(),

@@ -1,15 +1,14 @@
 //! The server's method table: the handler, permission, audit fields and other properties of every method.
 //!
-//! To add a method, add a row here and one in [`crate::wire::methods`], which has the facts that the client needs too.
-//! A row that is missing from either table, incomplete or out of order fails to compile. Handlers check permissions
-//! themselves; tests hold them, and holdfast-rights(7), to the permission in their row.
+//! The rows are in the order of the declarations in [`crate::wire::methods`], or the table fails to compile. Handlers check
+//! permissions themselves; tests hold them, and holdfast-rights(7), to the permission in their row.
 
+use std::any::TypeId;
 use std::sync::LazyLock;
 
-use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
-use super::answer::into_outcome;
+use super::answer::{Call, into_outcome};
 use super::audit::Field::{AllNames, KeyOps, MapKeys, Name, Objects, Secret, Var, VarOps};
 use super::audit::Recorded::{Afterwards, Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
@@ -23,106 +22,140 @@ use super::{
 use crate::api::export;
 use crate::api::operator::recovery_key;
 use crate::state::State;
-use crate::wire::enrolment::ENROL;
-use crate::wire::methods as protocol;
+use crate::wire::methods::{self as declared, RpcMethod};
 
-/// The facts about a method that the server needs beside its [`Method`] or [`StreamingMethod`].
-pub(crate) struct Row {
-    /// `Service.Method`.
-    pub(crate) name: &'static str,
-    /// The required permission, in the notation of holdfast-rights(7).
-    pub(crate) permission: &'static str,
-    /// The permission that Nomad requires if it differs, and empty otherwise.
-    #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
-    pub(crate) nomad: &'static str,
-    /// The request's fields that the audit log records.
-    pub(super) audit: Audit,
-    /// Flag for [`Method::heartbeat`].
-    heartbeat: bool,
-    /// Flag for a method that agents call on behalf of their own node rather than their users.
-    pub(super) of_node: bool,
-    /// Flag for a method that a node agent handles for its HTTP callers. The row's handler answers the agent's question.
-    pub(crate) at_agent: bool,
-    /// Flag for an `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
-    pub(super) without_acls: bool,
-    /// Flag for a write that may be sent twice without a session. A duplicate session, for one, expires unused.
-    pub(crate) repeatable: bool,
-    /// Flag for a method that keeps a lock or reports health, and so has a reserve in the memory budget.
-    vital: bool,
-    /// Flag for a method with which an operator repairs a failing audit log, or leaves its server.
-    pub(crate) remedy: bool,
-    /// Flag for a write that a forwarder may hold briefly, so that the leader commits it together with others.
-    pub(crate) batched: bool,
-    /// Flag for a write that only prolongs a session.
-    pub(crate) keepalive: bool,
-    /// Flag for a method that is about a client session, and is authorized by that session's key.
-    pub(crate) of_session: bool,
-    /// Flag for a method that may add a node, and sets the node's secret.
-    pub(crate) registers: bool,
-    /// Flag for a method that can change a node without an agent, so its handler must know whether the caller is local.
-    pub(crate) agentless: bool,
-    /// Flag for a method that gives a management token to a caller without a token.
-    pub(crate) bootstraps: bool,
-    /// Flag for a local method that is answered here whichever region it names.
-    pub(crate) any_region: bool,
-    /// Flag for a local method that any server of the region that it names can answer.
-    pub(crate) regional: bool,
-    /// Flag for a method whose HTTP route takes an unknown region for this one, as Nomad's does.
-    pub(crate) lenient_region: bool,
-    /// Flag for a blocking query that waits for a change of the servers or their leader.
-    pub(crate) watches_servers: bool,
-    /// Flag for a stream of the log of one process, which its request may name.
-    pub(crate) logs: bool,
-    /// Flag for a stream of events, which starts at an index and can be resumed at another server.
-    pub(crate) events: bool,
-    /// Flag for a stream that sends its caller a snapshot.
-    pub(crate) downloads: bool,
-    /// Flag for a stream that receives a snapshot.
-    pub(crate) uploads: bool,
-    /// Decides from a request's body, in place of the weight, whether the handler may run on the event loop.
-    pub(super) small: Option<fn(&[u8], &State) -> bool>,
-    /// Estimates from a request's body the size of the data that a read may list. Without it, that is the whole state.
-    pub(super) lists: Option<fn(&[u8], &State) -> u64>,
+/// Data that only the event loop has, and that it puts into the [`Ctx`] of a handler.
+#[derive(Clone, Copy)]
+pub(crate) enum Need {
+    NodeConn,
+    NodeHeard,
+    /// [`Need::Parts`], and the reasons for which instances may not grow.
+    Room,
+    Parts,
+    HistoryRoom,
+    AllWaiters,
+    Waiters,
+    Stats,
+    Connections,
+    /// Conditions that have just been checked.
+    Health,
+}
+
+/// A request that a relay serves itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RelayRequest {
+    /// Answer a ping.
+    Ping,
+    /// Return the health conditions and the relay's own state.
+    Health,
+    /// Return the configuration.
+    AgentSelf,
+    /// List the connections.
+    Connections,
+    /// Return the relay's status table.
+    Table,
+    /// Move traffic off a server.
+    Leave,
+    /// Reload the configuration.
+    Reload,
+    /// Finish the calls in progress and exit.
+    Drain,
+}
+
+/// Defines [`Row`] with these flags.
+macro_rules! row {
+    ($($(#[$doc:meta])* $flag:ident,)*) => {
+        /// What the server needs to know about a method beside its [`Method`] or [`StreamingMethod`].
+        pub(crate) struct Row {
+            id: TypeId,
+            /// `Service.Method`.
+            pub(crate) name: &'static str,
+            /// The required permission, in the notation of holdfast-rights(7).
+            pub(crate) permission: &'static str,
+            /// The permission that Nomad requires if it differs, and empty otherwise.
+            #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
+            pub(crate) nomad: &'static str,
+            /// The request's fields that the audit log records.
+            pub(super) audit: Audit,
+            /// Decides from a request's body, in place of the weight, whether the handler may run on the event loop.
+            pub(super) small: Option<fn(&[u8], &State) -> bool>,
+            /// Estimates from a request's body the size of the data that a read may list. The default is the whole state.
+            pub(super) lists: Option<fn(&[u8], &State) -> u64>,
+            pub(crate) needs: Option<Need>,
+            pub(crate) at_relay: Option<RelayRequest>,
+            $($(#[$doc])* pub(crate) $flag: bool,)*
+        }
+
+        /// The row of a method that only other programs have.
+        pub(crate) const FOREIGN: Row = Row {
+            id: TypeId::of::<()>(), name: "", permission: "", nomad: "", audit: COMMON,
+            small: None, lists: None, needs: None, at_relay: None, $($flag: false,)*
+        };
+    };
+}
+
+row! {
+    /// See [`Method::heartbeat`].
+    heartbeat,
+    /// A method that agents call on behalf of their own node rather than their users.
+    of_node,
+    /// A method that a node agent handles for its HTTP callers. The row's handler answers the agent's question.
+    at_agent,
+    /// An `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
+    without_acls,
+    /// A write that may be sent twice without a session. A duplicate session, for one, expires unused.
+    repeatable,
+    /// A method that keeps a lock or reports health, and so has a reserve in the memory budget.
+    vital,
+    /// A method with which an operator repairs a failing audit log, or leaves its server.
+    remedy,
+    /// A write that a forwarder may hold briefly, so that the leader commits it together with others.
+    batched,
+    /// A write that only prolongs a session.
+    keepalive,
+    /// A method that is about a client session, and is authorized by that session's key.
+    of_session,
+    /// A method that may add a node, and sets the node's secret.
+    registers,
+    /// A method that can change a node without an agent, so its handler must know whether the caller is local.
+    agentless,
+    /// A method that gives a management token to a caller without a token.
+    bootstraps,
+    /// A local method that is answered here whichever region it names.
+    any_region,
+    /// A local method that any server of the region that it names can answer.
+    regional,
+    /// A method whose HTTP route takes an unknown region for this one, as Nomad's does.
+    lenient_region,
+    /// A blocking query that waits for a change of the servers or their leader.
+    watches_servers,
+    /// A stream of the log of one process, which its request may name.
+    logs,
+    /// A stream of events, which starts at an index and can be resumed at another server.
+    events,
+    /// A stream that sends its caller a snapshot.
+    downloads,
+    /// A stream that receives a snapshot.
+    uploads,
+    /// A method that never waits, and that a connection beyond the cap may call.
+    probe,
+    /// A method that looks up services, whose answers a relay keeps.
+    lookup,
+    /// A method that a machine calls to get, renew or end its enrolment.
+    enrols,
+    /// A method about Consul's keys, sessions or catalog, which are in `consul.namespace`.
+    of_consul,
 }
 
 impl Row {
-    /// Creates a row with no flag set.
-    const fn new(name: &'static str, permission: &'static str, nomad: &'static str, audit: Audit) -> Row {
-        Row {
-            name,
-            permission,
-            nomad,
-            audit,
-            heartbeat: false,
-            of_node: false,
-            at_agent: false,
-            without_acls: false,
-            repeatable: false,
-            vital: false,
-            remedy: false,
-            batched: false,
-            keepalive: false,
-            of_session: false,
-            registers: false,
-            agentless: false,
-            bootstraps: false,
-            any_region: false,
-            regional: false,
-            lenient_region: false,
-            watches_servers: false,
-            logs: false,
-            events: false,
-            downloads: false,
-            uploads: false,
-            small: None,
-            lists: None,
-        }
-    }
-
     /// Returns the row of a method, or one without flags for a method that only other programs have.
     pub(crate) fn of(name: &str) -> &'static Row {
-        static FOREIGN: Row = Row::new("", "", "", COMMON);
         row(name).unwrap_or(&FOREIGN)
+    }
+
+    /// Whether this is the row of the method.
+    pub(crate) fn is<M: RpcMethod>(&self, _: M) -> bool {
+        self.id == TypeId::of::<M>()
     }
 
     /// Like [`Row::of`], without a search if the method is an element of [`METHODS`].
@@ -143,7 +176,7 @@ impl Row {
 
     /// Whether the handler refuses a token that is not valid. The others need none, or take other credentials.
     pub(super) fn checks_token(&self) -> bool {
-        self.permission != "none" && !self.of_session && self.name != ENROL
+        self.permission != "none" && !self.of_session && !self.is(declared::HoldfastEnrol)
     }
 }
 
@@ -157,334 +190,324 @@ macro_rules! flag {
     };
 }
 
-/// Defines [`METHODS`] and [`ROWS`]. The flags, which are fields of [`Row`], and Nomad's permission are optional:
-///
-/// ```text
-/// "Service.Method" weight flags => handler, "permission" (nomad "permission"), audit;
-/// ```
-macro_rules! methods {
-    ($($name:literal $weight:ident $($flag:ident $(($value:expr))?)* => $run:expr,
-        $permission:literal $((nomad $nomad:literal))?, $audit:expr;)*) => {
-        /// All methods, sorted by name.
-        pub(super) static METHODS: &[Method] = &[$(Method {
-            name: $name,
-            access: protocol::find($name).expect(concat!($name, " has no row in src/wire/methods.rs")).access,
-            weight: $weight,
-            heartbeat: Row { $($flag: flag!($($value)?),)* ..Row::new($name, "", "", COMMON) }.heartbeat,
-            run: |request, state, ctx| into_outcome($run(request, state, ctx)),
-        },)*];
-
-        /// The rows of [`METHODS`], in the same order.
-        static ROWS: &[Row] =
-            &[$(Row { $($flag: flag!($($value)?),)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
+/// Returns the [`Row`] of a method. `new` says that Nomad has no such call.
+macro_rules! row_of {
+    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:literal, $audit:expr, new) => {
+        row_of!($method $($flag $(($value))?)*, $permission, $audit, (nomad "no such call"))
+    };
+    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:literal, $audit:expr, $((nomad $nomad:literal))?) => {
+        Row {
+            id: TypeId::of::<declared::$method>(), name: declared::$method::NAME, permission: $permission,
+            nomad: concat!($($nomad)?), audit: $audit, $($flag: flag!($($value)?),)* ..FOREIGN
+        }
     };
 }
 
-methods! {
-    "ACL.Bootstrap" Light bootstraps small(cost::bootstrap) => acl::bootstrap, "none", COMMON;
-    "ACL.CreateClientIntroductionToken" Light => acl::introduce,
-        "node:write", Audit::with(&[Name("NodeName"), Name("NodePool")]).records(Always);
-    "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.DeletePolicies" Light => acl::policies::delete, "management", COMMON;
-    "ACL.DeleteRolesByID" Light => acl::roles::delete, "management", COMMON;
-    "ACL.DeleteTokens" Light => acl::tokens::delete, "management", COMMON;
-    "ACL.ExchangeOneTimeToken" Light => one_time::exchange, "none", COMMON;
-    "ACL.ExpireOneTimeTokens" Light => one_time::expire, "management", COMMON;
-    "ACL.GetAuthMethod" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.GetAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.GetBindingRule" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.GetBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.GetClaimPolicies" Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
-    "ACL.GetPolicies" Heavy lists(cost::settings_bytes) => acl::policies::get_set, "own, or management", COMMON;
-    "ACL.GetPolicy" Heavy lists(cost::settings_bytes) => acl::policies::get, "own, or management", COMMON;
-    "ACL.GetRoleByID" Light => acl::roles::get_by_id, "own, or management", COMMON;
-    "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
-    "ACL.GetRolesByID" Heavy lists(cost::settings_bytes) => acl::roles::get_set, "own, or management", COMMON;
-    "ACL.GetToken" Light => acl::tokens::get, "own, or management", ALWAYS;
-    "ACL.GetTokens" Heavy lists(cost::settings_bytes) => acl::tokens::get_set,
-        "management", Audit::with(&[AllNames("AccessorIDS")]).records(Always);
-    "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
-    "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
-    "ACL.ListPolicies" Heavy lists(cost::settings_bytes) => acl::policies::list, "filtered", COMMON;
-    "ACL.ListRoles" Heavy lists(cost::settings_bytes) => acl::roles::list, "filtered", COMMON;
-    "ACL.ListTokens" Heavy lists(cost::settings_bytes) => acl::tokens::list, "management", COMMON;
-    "ACL.Login" Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    "ACL.OIDCAuthURL" Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    "ACL.OIDCCompleteAuth" Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    "ACL.ResolveToken" Light => acl::tokens::resolve, "none", COMMON;
-    "ACL.UpsertAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.UpsertBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.UpsertOneTimeToken" Light => one_time::make, "a token", COMMON;
-    "ACL.UpsertPolicies" Heavy => acl::policies::upsert, "management", COMMON;
-    "ACL.UpsertRoles" Light => acl::roles::upsert, "management", COMMON;
-    "ACL.UpsertTokens" Light => token_write::upsert, "management", COMMON;
-    "ACL.WhoAmI" Light without_acls => acl::who_am_i, "filtered", COMMON;
-    "Agent.Host" Light => to_node::pass_on_coded, "agent:read", COMMON;
-    "Agent.Profile" Light => to_node::pass_on_coded, "agent:write", ALWAYS;
-    "Alloc.List" Light => stubs::list, "namespace:read-job", COMMON;
-    "CSIPlugin.List" Light => stubs::list, "filtered" (nomad "plugin:list"), COMMON;
-    "CSIVolume.List" Light => stubs::list, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
-    "ClientAllocations.Checks" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    "ClientAllocations.GarbageCollect" Light => to_node::about_alloc,
-        "namespace" (nomad "namespace:submit-job"), ALWAYS;
-    "ClientAllocations.GarbageCollectAll" Light => to_node::pass_on, "node:write", ALWAYS;
-    "ClientAllocations.GetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    "ClientAllocations.Restart" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
-    "ClientAllocations.SetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
-    "ClientAllocations.Signal" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
-    "ClientAllocations.Stats" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    "ClientStats.Stats" Light => to_node::pass_on, "node:read", COMMON;
-    "Deployment.List" Light => stubs::list, "namespace:read-job", COMMON;
-    "Eval.List" Light => stubs::list, "namespace:read-job", COMMON;
-    "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
-    "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
-    "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
-    "Holdfast.AgentService" Light vital at_agent => service::catalog::rights,
-        "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.CARead" Heavy lists(cost::settings_bytes) => admin::read_authority,
-        "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.CARetire" Light => admin::retire_authorities, "management" (nomad "no such call"), COMMON;
-    "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
-        "management" (nomad "no such call"), COMMON;
-    "Holdfast.Catalog" Heavy small(cost::catalog) lists(cost::catalog_bytes) => service::catalog::read,
-        "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.CatalogBatch" Heavy agentless small(cost::never) => service::agentless::batch,
-        "management" (nomad "no such call"), COMMON;
-    "Holdfast.CatalogDeregister" Heavy agentless => service::agentless::deregister,
-        "node:write" (nomad "no such call"),
-        Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
-        Audit::with(&[Name("Node")]);
-    "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulACLRead" Heavy lists(cost::settings_bytes) => acl::consul::read,
-        "acl, or management" (nomad "no such call"), ALWAYS;
-    "Holdfast.ConsulACLSelf" Light => acl::consul::own, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulACLWrite" Heavy => acl::consul::write, "acl, or management" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulLogin" Heavy small(cost::never) => acl::consul::login::login, "none" (nomad "no such call"),
-        Audit::with(&[Name("AuthMethod"), Secret("BearerToken")]);
-    "Holdfast.ConsulLogout" Light => acl::consul::login::logout, "own secret" (nomad "no such call"), COMMON;
-    "Holdfast.Drain" Light remedy => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
-    "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
-        "a join token, or management" (nomad "no such call"),
-        Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
-    "Holdfast.EnrolmentGrant" Heavy => enrolment::grants::grant, "management" (nomad "no such call"), COMMON;
-    "Holdfast.EnrolmentLeave" Heavy repeatable small(cost::never) => enrolment::leave::leave,
-        "own secret" (nomad "no such call"), ALWAYS;
-    "Holdfast.EnrolmentList" Heavy lists(cost::settings_bytes) => admin::list,
-        "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.EnrolmentRenew" Heavy vital small(cost::never) => enrolment::renew,
-        "none" (nomad "no such call"), ALWAYS;
-    "Holdfast.EnrolmentRevoke" Light => admin::revoke, "management" (nomad "no such call"), COMMON;
-    "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
-    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
-    "Holdfast.Health" Light vital => operator::health::own, "none" (nomad "no such call"), COMMON;
-    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
-    "Holdfast.JoinTokenCreate" Light => admin::create_join_token, "management" (nomad "no such call"), COMMON;
-    "Holdfast.JoinTokenList" Heavy lists(cost::settings_bytes) => admin::list_join_tokens,
-        "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
-    "Holdfast.KVApply" Light batched small(cost::kv_write) => kv::write::apply,
-        "variables:write" (nomad "no such call"), Audit::with(&[KeyOps]);
-    "Holdfast.KVBatch" Light => kv::write::apply_batch, "variables:write" (nomad "no such call"),
-        Audit::with(&[Objects("Writes", &["Verb", "Key"])]);
-    "Holdfast.KVList" Heavy small(cost::kv_list) lists(cost::kv_list_bytes) => kv::read::list,
-        "filtered" (nomad "no such call"), Audit::with(&[Name("Prefix")]).records(WithValues);
-    "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),
-        Audit::with(&[Name("Key")]);
-    "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionCreateChecked" Heavy => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionDestroy" Light small(cost::kv_session) => kv::session::destroy,
-        "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionList" Heavy lists(cost::settings_bytes) => kv::session::list,
-        "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionNode" Heavy lists(cost::settings_bytes) => kv::session::list_of_node,
-        "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
-        "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVTxn" Light batched small(cost::kv_write) => kv::txn::write,
-        "variables:write" (nomad "no such call"), Audit::with(&[KeyOps]);
-    "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
-        Audit::with(&[KeyOps]).records(Afterwards);
-    "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
-    "Holdfast.LockList" Heavy lists(cost::var_list_bytes) => var::lock::lock_list,
-        "filtered" (nomad "no such call"), NAMESPACED;
-    "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
-    "Holdfast.NamespaceCas" Light => check_and_set::put_namespace, "management" (nomad "no such call"), COMMON;
-    "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
-    "Holdfast.NodeChecks" Light => service::read::node_checks, "node:read" (nomad "no such call"), COMMON;
-    "Holdfast.NodeForceLeave" Heavy repeatable agentless => node::leave::force_leave,
-        "node:write" (nomad "no such call"), Audit::with(&[Name("Node")]).records(Always);
-    "Holdfast.NodeHeard" Light => node::read::last_heartbeat, "node:read" (nomad "no such call"), COMMON;
-    "Holdfast.NodeHolder" Light of_node => node::holder::ask, "own secret" (nomad "no such call"), COMMON;
-    "Holdfast.NodePing" Light vital of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;
-    "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
-    "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
-    "Holdfast.RecoveryKeyRead" Light => recovery_key::read, "management" (nomad "no such call"), ALWAYS;
-    "Holdfast.RecoveryKeyStatus" Light => recovery_key::status, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.RecoveryKeyWrite" Light => recovery_key::write, "management" (nomad "no such call"), ALWAYS;
-    "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
-    "Holdfast.RelayMove" Light => agent::no_relay,
-        "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
-    "Holdfast.Reload" Light remedy => agent::reload, "agent:write", ALWAYS;
-    "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
-    "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
-    "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
-    "Holdfast.ServerConditions" Light vital regional => operator::health::of_servers,
-        "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
-    "Holdfast.ServiceHealth" Heavy lists(cost::names_bytes) => service::read::health,
-        "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.ServiceInstances" Heavy lists(cost::instances_bytes) => service::read::instances,
-        "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
-        Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
-    "Holdfast.ServicePublish" Light vital of_node repeatable => service::write::publish,
-        "own secret" (nomad "no such call"),
-        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    "Holdfast.ServicePublishPart" Light vital of_node repeatable => service::write::publish,
-        "own secret" (nomad "no such call"),
-        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    "Holdfast.ServiceSummaries" Heavy lists(cost::names_bytes) => service::read::summaries,
-        "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.SilentNodes" Heavy lists(cost::settings_bytes) => node::silence::list,
-        "node:read" (nomad "no such call"), COMMON;
-    "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.VariableHistory" Heavy small(cost::never) => var::history::list,
-        "variables:read" (nomad "no such call"), NAMESPACED;
-    "Holdfast.VariableHistoryErase" Light => var::history::erase,
-        "variables:history, and destroy" (nomad "no such call"), NAMESPACED;
-    "Holdfast.VariableVersion" Light => var::history::read,
-        "variables:history" (nomad "no such call"), NAMESPACED.records(Always);
-    "Holdfast.VariablesAt" Heavy small(cost::never) => var::history::tree::past,
-        "filtered" (nomad "no such call"), NAMESPACED.records(Always);
-    "Holdfast.VariablesDeleted" Heavy small(cost::never) => var::history::list_deleted,
-        "filtered" (nomad "no such call"), NAMESPACED;
-    "Holdfast.VariablesHistoryStat" Heavy small(cost::never) => var::history::tree::stat,
-        "filtered" (nomad "no such call"), NAMESPACED;
-    "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"),
-        Audit::with(&[VarOps]).in_namespace();
-    "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
-    "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
-    "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
-    "Keyring.List" Light => keyring::list, "operator:keyring-read", COMMON;
-    "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
-    "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", ALWAYS;
-    "Namespace.DeleteNamespaces" Light => namespace::delete, "management", COMMON;
-    "Namespace.GetNamespace" Heavy lists(cost::settings_bytes) => namespace::get, "namespace", COMMON;
-    "Namespace.GetNamespaces" Heavy lists(cost::settings_bytes) => namespace::get_set, "management", COMMON;
-    "Namespace.ListNamespaces" Heavy lists(cost::settings_bytes) => namespace::list, "filtered", COMMON;
-    "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
-    "Node.BatchDeregister" Heavy agentless => node::admin::batch_deregister, "node:write", COMMON;
-    "Node.Deregister" Light agentless => node::admin::deregister, "node:write", COMMON;
-    "Node.EmitEvents" Light of_node => node::client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
-    "Node.Evaluate" Light => node::admin::evaluate, "node:write", COMMON;
-    "Node.GetAllocs" Light => node::client::get_allocs, "node:read", COMMON;
-    "Node.GetClientAllocs" Light of_node => node::client::get_client_allocs, "own secret", COMMON;
-    "Node.GetNode" Light small(cost::one_node) => node::read::get_node, "node:read, or own pool", COMMON;
-    "Node.List" Heavy lists(cost::settings_bytes) => node::read::list, "node:read", COMMON;
-    "Node.Register" Light heartbeat of_node registers => registration::register, "own secret", COMMON;
-    "Node.UpdateAlloc" Light of_node => node::client::update_alloc, "own secret", COMMON;
-    "Node.UpdateDrain" Light agentless => node::admin::update_drain, "node:write, or own", COMMON;
-    "Node.UpdateEligibility" Light agentless => node::admin::update_eligibility, "node:write", COMMON;
-    "Node.UpdateStatus" Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
-    "NodeIdentity.Get" Light => to_node::pass_on, "node:read", COMMON;
-    "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", ALWAYS;
-    "NodeMeta.Apply" Light => to_node::pass_on, "node:write", ALWAYS;
-    "NodeMeta.Read" Light => to_node::pass_on, "node:read", COMMON;
-    "NodePool.DeleteNodePools" Heavy => node::pool::delete, "node_pool:delete", COMMON;
-    "NodePool.GetNodePool" Heavy lists(cost::settings_bytes) => node::pool::get, "node_pool:read", COMMON;
-    "NodePool.List" Heavy lists(cost::settings_bytes) => node::pool::list, "filtered", COMMON;
-    "NodePool.ListJobs" Light => node::pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
-    "NodePool.ListNodes" Heavy lists(cost::settings_bytes) => node::read::list_of_pool,
-        "node_pool:read, and node:read", COMMON;
-    "NodePool.UpsertNodePools" Light => node::pool::upsert, "node_pool:write", COMMON;
-    "Operator.AutopilotGetConfiguration" Light => autopilot::configuration, "operator:read", COMMON;
-    "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
-    "Operator.RaftGetConfiguration" Light => operator::raft::raft_configuration, "management", COMMON;
-    "Operator.RaftRemovePeerByAddress" Light => operator::raft::raft_remove_peer_by_address,
-        "management", Audit::with(&[Name("Address")]).records(Always);
-    "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", ALWAYS;
-    "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
-    "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
-    "Operator.ServerHealth" Light vital => autopilot::server_health, "operator:read", COMMON;
-    "Operator.TransferLeadershipToPeer" Light remedy => operator::raft::transfer_leadership,
-        "management", Audit::with(&[Name("Address")]).records(Always);
-    "Region.List" Light any_region => status::regions, "none", COMMON;
-    "Scaling.ListPolicies" Light => stubs::list,
-        "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
-    "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.DeleteByID" Light agentless => service::delete::delete, "namespace:submit-job, or own",
-        NAMESPACED;
-    "ServiceRegistration.GetService" Heavy small(cost::one_service) lists(cost::instances_bytes) => service::read::get,
-        "namespace:read-job", NAMESPACED;
-    "ServiceRegistration.List" Heavy lists(cost::names_bytes) => service::read::list, "namespace:read-job", NAMESPACED;
-    "Session.Close" Light of_session => session::close, "own session" (nomad "no such call"), SESSION;
-    "Session.KeepAlive" Light repeatable keepalive of_session => session::keep_alive,
-        "own session" (nomad "no such call"), SESSION;
-    "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;
-    "Session.Open" Light vital repeatable => session::open, "a token" (nomad "no such call"), SESSION;
-    "Session.Outcome" Light of_session => session::outcome, "own session" (nomad "no such call"), SESSION;
-    "Status.HasNodeConn" Light => status::has_node_conn, "none", COMMON;
-    "Status.Leader" Light vital => status::leader, "none", COMMON;
-    "Status.Members" Light regional lenient_region => status::members, "node:read", COMMON;
-    "Status.Peers" Light => status::peers, "none", COMMON;
-    "Status.Ping" Light vital any_region => status::ping, "none", COMMON;
-    "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
-    "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
-    "Variables.Apply" Light batched => var::write::apply, "variables:write", Audit::with(&[Var]).in_namespace();
-    "Variables.List" Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list,
-        "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
-    "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
-    "Variables.RenewLock" Light vital => var::lock::renew_lock, "variables:write", NAMESPACED;
-}
-
-/// Defines [`STREAMING`] and [`STREAMING_ROWS`]. The flags and Nomad's permission are optional:
+/// Defines [`METHODS`] and [`ROWS`]. The flags, which are fields of [`Row`], and Nomad's permission are optional:
 ///
 /// ```text
-/// "Service.Method" access flags => handler, may_go_on, "permission" (nomad "permission"), audit;
+/// Method weight flags => handler, "permission" (nomad "permission"), audit;
 /// ```
+macro_rules! methods {
+    ($($method:ident $weight:ident $($flag:ident $(($value:expr))?)* => $run:expr,
+        $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
+        /// The positions of the methods.
+        enum At { $($method),* }
+
+        /// All methods, sorted by name.
+        pub(super) static METHODS: &[Method] = &[$(Method {
+            name: same(declared::$method::NAME, declared::METHODS[At::$method as usize].name),
+            access: declared::METHODS[At::$method as usize].access,
+            weight: $weight,
+            heartbeat: Row { $($flag: flag!($($value)?),)* ..FOREIGN }.heartbeat,
+            run: |request, state, ctx| into_outcome($run(&Call::<declared::$method>::of(request), state, ctx)),
+        },)*];
+
+        /// The rows of [`METHODS`], in the same order.
+        static ROWS: &[Row; declared::METHODS.len()] =
+            &[$(row_of!($method $($flag $(($value))?)*, $permission, $audit, $($new)? $((nomad $nomad))?),)*];
+
+        $(impl Served for declared::$method {
+            const AT: usize = At::$method as usize;
+        })*
+    };
+}
+
+/// A method that has a handler, and does not stream.
+pub(crate) trait Served: RpcMethod {
+    /// The position in [`METHODS`].
+    const AT: usize;
+}
+
+/// Returns a name if both tables have it in the same place.
+const fn same(name: &'static str, declared: &str) -> &'static str {
+    assert!(name.eq_ignore_ascii_case(declared), "the rows are not in the order of src/wire/methods.rs");
+    name
+}
+
+methods! {
+    AclBootstrap Light bootstraps small(cost::bootstrap) => acl::bootstrap, "none", COMMON;
+    AclCreateClientIntroductionToken Light => acl::introduce, "node:write",
+        Audit::with(&[Name("NodeName"), Name("NodePool")]).records(Always);
+    AclDeleteAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclDeleteBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclDeletePolicies Light => acl::policies::delete, "management", COMMON;
+    AclDeleteRolesById Light => acl::roles::delete, "management", COMMON;
+    AclDeleteTokens Light => acl::tokens::delete, "management", COMMON;
+    AclExchangeOneTimeToken Light => one_time::exchange, "none", COMMON;
+    AclExpireOneTimeTokens Light => one_time::expire, "management", COMMON;
+    AclGetAuthMethod Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclGetAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclGetBindingRule Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclGetBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclGetClaimPolicies Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
+    AclGetPolicies Heavy lists(cost::settings_bytes) => acl::policies::get_set, "own, or management", COMMON;
+    AclGetPolicy Heavy lists(cost::settings_bytes) => acl::policies::get, "own, or management", COMMON;
+    AclGetRoleById Light => acl::roles::get_by_id, "own, or management", COMMON;
+    AclGetRoleByName Light => acl::roles::get_by_name, "own, or management", COMMON;
+    AclGetRolesById Heavy lists(cost::settings_bytes) => acl::roles::get_set, "own, or management", COMMON;
+    AclGetToken Light => acl::tokens::get, "own, or management", ALWAYS;
+    AclGetTokens Heavy lists(cost::settings_bytes) => acl::tokens::get_set, "management",
+        Audit::with(&[AllNames("AccessorIDS")]).records(Always);
+    AclListAuthMethods Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
+    AclListBindingRules Light => acl::list_binding_rules, "management", COMMON;
+    AclListPolicies Heavy lists(cost::settings_bytes) => acl::policies::list, "filtered", COMMON;
+    AclListRoles Heavy lists(cost::settings_bytes) => acl::roles::list, "filtered", COMMON;
+    AclListTokens Heavy lists(cost::settings_bytes) => acl::tokens::list, "management", COMMON;
+    AclLogin Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    AclOidcAuthUrl Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    AclOidcCompleteAuth Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    AclResolveToken Light => acl::tokens::resolve, "none", COMMON;
+    AclUpsertAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclUpsertBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    AclUpsertOneTimeToken Light => one_time::make, "a token", COMMON;
+    AclUpsertPolicies Heavy => acl::policies::upsert, "management", COMMON;
+    AclUpsertRoles Light => acl::roles::upsert, "management", COMMON;
+    AclUpsertTokens Light => token_write::upsert, "management", COMMON;
+    AclWhoAmI Light without_acls => acl::who_am_i, "filtered", COMMON;
+    AgentHost Light => to_node::pass_on_coded, "agent:read", COMMON;
+    AgentProfile Light => to_node::pass_on_coded, "agent:write", ALWAYS;
+    AllocList Light => stubs::list, "namespace:read-job", COMMON;
+    CsiPluginList Light => stubs::list_freely, "filtered" (nomad "plugin:list"), COMMON;
+    CsiVolumeList Light => stubs::list_freely, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
+    ClientAllocationsChecks Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    ClientAllocationsGarbageCollect Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
+    ClientAllocationsGarbageCollectAll Light => to_node::pass_on, "node:write", ALWAYS;
+    ClientAllocationsGetPauseState Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    ClientAllocationsRestart Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
+    ClientAllocationsSetPauseState Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
+    ClientAllocationsSignal Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
+    ClientAllocationsStats Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    ClientStatsStats Light => to_node::pass_on, "node:read", COMMON;
+    DeploymentList Light => stubs::list, "namespace:read-job", COMMON;
+    EvalList Light => stubs::list, "namespace:read-job", COMMON;
+    FileSystemList Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
+    FileSystemStat Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
+    AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, "agent:read", COMMON;
+    AgentService Light vital at_agent => service::catalog::rights, "filtered" new, COMMON;
+    CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, "operator:read" new, COMMON;
+    CaRetire Light => admin::retire_authorities, "management" new, COMMON;
+    CaRotate Heavy small(cost::never) => admin::rotate_authority, "management" new, COMMON;
+    HoldfastCatalog Heavy small(cost::catalog) lists(cost::catalog_bytes) lookup of_consul => service::catalog::read,
+        "filtered" new, COMMON;
+    CatalogBatch Heavy agentless small(cost::never) => service::agentless::batch, "management" new, COMMON;
+    CatalogDeregister Heavy agentless => service::agentless::deregister, "node:write" new,
+        Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
+    CatalogRegister Heavy agentless needs(Need::Parts) => service::agentless::register, "node:write" new,
+        Audit::with(&[Name("Node")]);
+    HoldfastConnections Light needs(Need::Connections) at_relay(RelayRequest::Connections) =>
+        operator::raft::connections, "operator:read" new, COMMON;
+    ConsulAclRead Heavy lists(cost::settings_bytes) => acl::consul::read, "acl, or management" new, ALWAYS;
+    ConsulAclSelf Light => acl::consul::own, "filtered" new, COMMON;
+    ConsulAclWrite Heavy => acl::consul::write, "acl, or management" new, COMMON;
+    ConsulLogin Heavy small(cost::never) => acl::consul::login::login, "none" new,
+        Audit::with(&[Name("AuthMethod"), Secret("BearerToken")]);
+    ConsulLogout Light => acl::consul::login::logout, "own secret" new, COMMON;
+    HoldfastDrain Light remedy at_relay(RelayRequest::Drain) => agent::drain, "agent:write" new, ALWAYS;
+    HoldfastEnrol Heavy repeatable small(cost::never) enrols => enrolment::enrol, "a join token, or management" new,
+        Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
+    EnrolmentGrant Heavy => enrolment::grants::grant, "management" new, COMMON;
+    EnrolmentLeave Heavy repeatable small(cost::never) enrols => enrolment::leave::leave, "own secret" new, ALWAYS;
+    EnrolmentList Heavy lists(cost::settings_bytes) => admin::list, "operator:read" new, COMMON;
+    EnrolmentRenew Heavy vital small(cost::never) enrols => enrolment::renew, "none" new, ALWAYS;
+    EnrolmentRevoke Light => admin::revoke, "management" new, COMMON;
+    FencesForget Light => var::lock::fences_forget, "operator:write" new, COMMON;
+    ForceLeave Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
+    HoldfastHealth Light vital needs(Need::Health) at_relay(RelayRequest::Health) probe => operator::health::own,
+        "none" new, COMMON;
+    HoldfastJoin Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
+    JoinTokenCreate Light => admin::create_join_token, "management" new, COMMON;
+    JoinTokenList Heavy lists(cost::settings_bytes) => admin::list_join_tokens, "operator:read" new, COMMON;
+    JoinTokenRevoke Heavy => admin::revoke_join_token, "management" new, COMMON;
+    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, "variables:write" new,
+        Audit::with(&[KeyOps]);
+    KvBatch Light of_consul => kv::write::apply_batch, "variables:write" new, Audit::with(&[Objects("Writes", &["Verb",
+        "Key"])]);
+    KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, "filtered" new,
+        Audit::with(&[Name("Prefix")]).records(WithValues);
+    KvRead Light small(cost::kv_read) of_consul => kv::read::read, "variables:read" new, Audit::with(&[Name("Key")]);
+    KvSessionCreate Light of_consul => kv::session::create, "variables:write" new, COMMON;
+    KvSessionCreateChecked Heavy of_consul => kv::session::create, "variables:write" new, COMMON;
+    KvSessionDestroy Light small(cost::kv_session) of_consul => kv::session::destroy, "own session" new, COMMON;
+    KvSessionList Heavy lists(cost::settings_bytes) of_consul => kv::session::list, "filtered" new, COMMON;
+    KvSessionNode Heavy lists(cost::settings_bytes) of_consul => kv::session::list_of_node, "filtered" new, COMMON;
+    KvSessionRead Light of_consul => kv::session::read, "filtered" new, COMMON;
+    KvSessionRenew Light repeatable keepalive of_consul => kv::session::renew, "own session" new, COMMON;
+    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, "variables:write" new,
+        Audit::with(&[KeyOps]);
+    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, "variables:read" new,
+        Audit::with(&[KeyOps]).records(Afterwards);
+    LockBreak Light => var::lock::lock_break, "variables:destroy" new, NAMESPACED;
+    LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, "filtered" new,
+        NAMESPACED;
+    LockRead Light needs(Need::Waiters) => var::lock::lock_read, "variables:lock-read" new, NAMESPACED;
+    NamespaceCas Light => check_and_set::put_namespace, "management" new, COMMON;
+    NamespaceDeleteCas Light => check_and_set::delete_namespace, "management" new, COMMON;
+    NodeChecks Light => service::read::node_checks, "node:read" new, COMMON;
+    NodeForceLeave Heavy repeatable agentless => node::leave::force_leave, "node:write" new,
+        Audit::with(&[Name("Node")]).records(Always);
+    NodeHeard Light needs(Need::NodeHeard) => node::read::last_heartbeat, "node:read" new, COMMON;
+    NodeHolder Light of_node => node::holder::ask, "own secret" new, COMMON;
+    NodePing Light vital of_node => node::ping::ping, "own secret" new, COMMON;
+    PolicyCas Heavy => check_and_set::put_policy, "management" new, COMMON;
+    PolicyDeleteCas Light => check_and_set::delete_policy, "management" new, COMMON;
+    RecoveryKeyRead Light => recovery_key::read, "management" new, ALWAYS;
+    RecoveryKeyStatus Light => recovery_key::status, "filtered" new, COMMON;
+    RecoveryKeyWrite Light => recovery_key::write, "management" new, ALWAYS;
+    HoldfastRelay Light at_relay(RelayRequest::Table) => agent::no_relay, "none" new, COMMON;
+    RelayMove Light at_relay(RelayRequest::Leave) => agent::no_relay, "none" new,
+        Audit::with(&[Name("Server")]).records(Always);
+    HoldfastReload Light remedy at_relay(RelayRequest::Reload) => agent::reload, "agent:write", ALWAYS;
+    RoleCas Light => check_and_set::put_role, "management" new, COMMON;
+    RoleDeleteCas Light => check_and_set::delete_role, "management" new, COMMON;
+    SecretRotate Light => operator::raft::rotate_secret, "management" new, ALWAYS;
+    ServerConditions Light vital regional needs(Need::Health) => operator::health::of_servers, "operator:read" new,
+        COMMON;
+    HoldfastServers Light any_region watches_servers => status::servers, "none" new, COMMON;
+    ServiceHealth Heavy lists(cost::names_bytes) => service::read::health, "namespace:read-job" new, NAMESPACED;
+    ServiceInstances Heavy lists(cost::instances_bytes) lookup => service::read::instances, "namespace:read-job" new,
+        NAMESPACED;
+    ServiceMaintenance Light => to_node::pass_on, "node:write" new,
+        Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
+    ServicePublish Light vital of_node repeatable needs(Need::Room) => service::write::publish, "own secret" new,
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
+    ServicePublishPart Light vital of_node repeatable needs(Need::Room) => service::write::publish, "own secret" new,
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
+    ServiceSummaries Heavy lists(cost::names_bytes) lookup => service::read::summaries, "namespace:read-job" new,
+        NAMESPACED;
+    SilentNodes Heavy lists(cost::settings_bytes) => node::silence::list, "node:read" new, COMMON;
+    HoldfastTop Light regional => operator::top::clients, "operator:read" new, COMMON;
+    VariableHistory Heavy small(cost::never) => var::history::list, "variables:read" new, NAMESPACED;
+    VariableHistoryErase Light => var::history::erase, "variables:history, and destroy" new, NAMESPACED;
+    VariableVersion Light => var::history::read, "variables:history" new, NAMESPACED.records(Always);
+    VariablesAt Heavy small(cost::never) => var::history::tree::past, "filtered" new, NAMESPACED.records(Always);
+    VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, "filtered" new, NAMESPACED;
+    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistoryRoom) => var::history::tree::stat, "filtered" new,
+        NAMESPACED;
+    VariablesTxn Heavy batched => var::write::txn, "variables:write" new, Audit::with(&[VarOps]).in_namespace();
+    HostVolumeList Light => stubs::list_freely, "filtered" (nomad "namespace:host-volume-read"), COMMON;
+    JobList Light => stubs::list_jobs, "namespace:list-jobs", COMMON;
+    KeyringDelete Light => keyring::delete, "operator:keyring-delete", COMMON;
+    KeyringList Light => keyring::list, "operator:keyring-read", COMMON;
+    KeyringListPublic Light => keyring::list_public, "none", COMMON;
+    KeyringRotate Light => keyring::rotate, "operator:keyring-rotate", ALWAYS;
+    DeleteNamespaces Light => namespace::delete, "management", COMMON;
+    GetNamespace Heavy lists(cost::settings_bytes) => namespace::get, "namespace", COMMON;
+    GetNamespaces Heavy lists(cost::settings_bytes) => namespace::get_set, "management", COMMON;
+    ListNamespaces Heavy lists(cost::settings_bytes) => namespace::list, "filtered", COMMON;
+    UpsertNamespaces Light => namespace::upsert, "management", COMMON;
+    NodeBatchDeregister Heavy agentless => node::admin::batch_deregister, "node:write", COMMON;
+    NodeDeregister Light agentless => node::admin::deregister, "node:write", COMMON;
+    NodeEmitEvents Light of_node => node::client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
+    NodeEvaluate Light => node::admin::evaluate, "node:write", COMMON;
+    NodeGetAllocs Light => node::client::get_allocs, "node:read", COMMON;
+    NodeGetClientAllocs Light of_node => node::client::get_client_allocs, "own secret", COMMON;
+    NodeGetNode Light small(cost::one_node) => node::read::get_node, "node:read, or own pool", COMMON;
+    NodeList Heavy lists(cost::settings_bytes) => node::read::list, "node:read", COMMON;
+    NodeRegister Light heartbeat of_node registers => registration::register, "own secret", COMMON;
+    NodeUpdateAlloc Light of_node => node::client::update_alloc, "own secret", COMMON;
+    NodeUpdateDrain Light agentless => node::admin::update_drain, "node:write, or own", COMMON;
+    NodeUpdateEligibility Light agentless => node::admin::update_eligibility, "node:write", COMMON;
+    NodeUpdateStatus Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
+    NodeIdentityGet Light => to_node::pass_on, "node:read", COMMON;
+    NodeIdentityRenew Light => to_node::pass_on, "node:write", ALWAYS;
+    NodeMetaApply Light => to_node::pass_on, "node:write", ALWAYS;
+    NodeMetaRead Light => to_node::pass_on, "node:read", COMMON;
+    DeleteNodePools Heavy => node::pool::delete, "node_pool:delete", COMMON;
+    GetNodePool Heavy lists(cost::settings_bytes) => node::pool::get, "node_pool:read", COMMON;
+    NodePoolList Heavy lists(cost::settings_bytes) => node::pool::list, "filtered", COMMON;
+    NodePoolListJobs Light => node::pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
+    NodePoolListNodes Heavy lists(cost::settings_bytes) => node::read::list_of_pool, "node_pool:read, and node:read",
+        COMMON;
+    UpsertNodePools Light => node::pool::upsert, "node_pool:write", COMMON;
+    OperatorAutopilotGetConfiguration Light => autopilot::configuration, "operator:read", COMMON;
+    OperatorAutopilotSetConfiguration Light => autopilot::set_configuration, "operator:write", COMMON;
+    OperatorRaftGetConfiguration Light => operator::raft::raft_configuration, "management", COMMON;
+    OperatorRaftRemovePeerByAddress Light => operator::raft::raft_remove_peer_by_address, "management",
+        Audit::with(&[Name("Address")]).records(Always);
+    OperatorRaftRemovePeerById Light => operator::raft::raft_remove_peer, "management", ALWAYS;
+    OperatorSchedulerGetConfiguration Light => autopilot::scheduler_configuration, "operator:read", COMMON;
+    OperatorSchedulerSetConfiguration Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
+    OperatorServerHealth Light vital needs(Need::Health) => autopilot::server_health, "operator:read", COMMON;
+    OperatorTransferLeadershipToPeer Light remedy => operator::raft::transfer_leadership, "management",
+        Audit::with(&[Name("Address")]).records(Always);
+    RegionList Light any_region => status::regions, "none", COMMON;
+    ScalingListPolicies Light => stubs::list, "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
+    SearchPrefixSearch Heavy => search::prefix, "filtered", COMMON;
+    ServiceDeleteById Light agentless => service::delete::delete, "namespace:submit-job, or own", NAMESPACED;
+    ServiceGetService Heavy small(cost::one_service) lists(cost::instances_bytes) lookup => service::read::get,
+        "namespace:read-job", NAMESPACED;
+    ServiceList Heavy lists(cost::names_bytes) lookup => service::read::list, "namespace:read-job", NAMESPACED;
+    SessionClose Light of_session => session::close, "own session" new, SESSION;
+    SessionKeepAlive Light repeatable keepalive of_session => session::keep_alive, "own session" new, SESSION;
+    SessionList Heavy => session::list, "operator:read" new, SESSION;
+    SessionOpen Light vital repeatable => session::open, "a token" new, SESSION;
+    SessionOutcome Light of_session => session::outcome, "own session" new, SESSION;
+    StatusHasNodeConn Light needs(Need::NodeConn) => status::has_node_conn, "none", COMMON;
+    StatusLeader Light vital probe => status::leader, "none", COMMON;
+    StatusMembers Light regional lenient_region => status::members, "node:read", COMMON;
+    StatusPeers Light => status::peers, "none", COMMON;
+    StatusPing Light vital any_region at_relay(RelayRequest::Ping) probe => status::ping, "none", COMMON;
+    StatusRaftStats Light regional => status::raft_stats, "none", COMMON;
+    SystemGarbageCollect Light => stubs::collect_garbage, "management", COMMON;
+    VariablesApply Light batched => var::write::apply, "variables:write", Audit::with(&[Var]).in_namespace();
+    VariablesList Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list, "filtered",
+        Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
+    VariablesRead Light => var::read::read, "variables:read", NAMESPACED;
+    VariablesRenewLock Light vital => var::lock::renew_lock, "variables:write", NAMESPACED;
+}
+
+/// Like `methods`, for [`STREAMING`] and [`STREAMING_ROWS`]. A row has no weight, and `may_go_on` follows its handler.
 macro_rules! streaming_methods {
-    ($($name:literal $access:ident $($flag:ident)* => $run:expr, $may_go_on:expr,
-        $permission:literal $((nomad $nomad:literal))?, $audit:expr;)*) => {
+    ($($method:ident $($flag:ident)* => $run:expr, $may_go_on:expr,
+        $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
+        enum StreamAt { $($method),* }
+
         /// All streaming methods, sorted by name.
-        pub(super) static STREAMING: &[StreamingMethod] =
-            &[$(StreamingMethod { name: $name, access: $access, run: $run, may_go_on: $may_go_on },)*];
+        pub(super) static STREAMING: &[StreamingMethod] = &[$(StreamingMethod {
+            name: same(declared::$method::NAME, declared::STREAMING[StreamAt::$method as usize].0),
+            access: declared::STREAMING[StreamAt::$method as usize].1,
+            run: |request, state, ctx| $run(&Call::<declared::$method>::of(request), state, ctx),
+            may_go_on: $may_go_on,
+        },)*];
 
         /// The rows of [`STREAMING`], in the same order.
-        static STREAMING_ROWS: &[Row] =
-            &[$(Row { $($flag: true,)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
+        static STREAMING_ROWS: &[Row; declared::STREAMING.len()] =
+            &[$(row_of!($method $($flag)*, $permission, $audit, $($new)? $((nomad $nomad))?),)*];
     };
 }
 
 streaming_methods! {
-    "Agent.Monitor" AnyServer logs => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
-    "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
+    AgentMonitor logs => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
+    AllocationsExec => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
     // An open subscription is authorized by `event::still_allowed` instead.
-    "Event.Stream" AnyServer events => event::stream, |_, _, _| true, "node:read and others", COMMON;
-    "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
-    "FileSystem.Stream" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
-    "Holdfast.KVExport" Read downloads => export::stream, export::may_go_on, "filtered" (nomad "no such call"), ALWAYS;
-    "Holdfast.VariablesExport" Read downloads => export::stream, export::may_go_on,
-        "filtered" (nomad "no such call"), COMMON;
-    "Operator.SnapshotRestore" Write uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
-    "Operator.SnapshotSave" Read downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
-}
-
-// Every row of `METHODS` has found its protocol row. If the rows are distinct and as many, none is left over.
-const _: () = {
-    assert!(is_sorted(ROWS) && is_sorted(STREAMING_ROWS), "methods must be sorted by name");
-    assert!(ROWS.len() == protocol::METHODS.len(), "this table and src/wire/methods.rs differ in length");
-};
-
-/// Whether the names are strictly ascending, as binary search needs them.
-const fn is_sorted(rows: &[Row]) -> bool {
-    let mut at = 1;
-    while at < rows.len() && protocol::compare(rows[at - 1].name, rows[at].name).is_lt() {
-        at += 1;
-    }
-    at >= rows.len()
+    EventStream events => event::stream, |_, _, _| true, "node:read and others", COMMON;
+    FileSystemLogs => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
+    FileSystemStream => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
+    KvExport downloads of_consul => export::stream, export::may_go_on, "filtered" new, ALWAYS;
+    VariablesExport downloads => export::stream, export::may_go_on, "filtered" new, COMMON;
+    OperatorSnapshotRestore uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
+    OperatorSnapshotSave downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
 }
 
 /// The `may_go_on` of streams that are always refused.
@@ -500,7 +523,7 @@ pub(crate) fn row(name: &str) -> Option<&'static Row> {
 /// Returns the rows of all methods and streaming methods, sorted by name.
 #[cfg(test)]
 pub(crate) fn rows() -> Vec<&'static Row> {
-    let mut rows: Vec<&Row> = ROWS.iter().chain(STREAMING_ROWS).collect();
+    let mut rows: Vec<&Row> = ROWS.iter().chain(STREAMING_ROWS.iter()).collect();
     rows.sort_by_key(|row| row.name);
     rows
 }

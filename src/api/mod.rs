@@ -47,7 +47,7 @@ pub(crate) use self::server_entry::ServerStatus;
 pub use self::server_info::{RaftStatus, ServerInfo};
 pub(crate) use self::session::session_key;
 pub(crate) use self::stream_error::stream_error;
-pub(crate) use crate::wire::methods::Access;
+pub(crate) use crate::wire::access::Access;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -62,6 +62,7 @@ use crate::wire::body::operator::ConnectionsResponse;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::service::ServicePublishResponse;
 use crate::wire::body::session::{SessionKey, WriteStamp};
+use crate::wire::methods::RpcMethod;
 
 use self::acl::jwt::keys::{FetchedKeys, KeySource};
 use self::answer::{body, into_outcome, stored};
@@ -95,6 +96,11 @@ impl Method {
     /// Returns the method's row in the method table.
     pub(crate) fn row(&self) -> &'static methods::Row {
         methods::Row::of_method(self)
+    }
+
+    /// Whether this is the declared method.
+    pub(crate) fn is(&self, declared: impl RpcMethod) -> bool {
+        self.row().is(declared)
     }
 
     /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The
@@ -152,6 +158,11 @@ pub struct UnknownMethod(pub String);
 /// whole name as X.
 pub fn method(name: &str) -> Result<&'static Method, UnknownMethod> {
     methods::find(name)
+}
+
+/// Returns the handler and the properties of a declared method.
+pub(crate) fn served<M: methods::Served>(_: M) -> &'static Method {
+    &methods::METHODS[M::AT]
 }
 
 /// Finds a streaming method.

@@ -6,26 +6,23 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
-use crate::wire::body::namespace::{
-    Namespace, NamespaceDeleteRequest, NamespaceListResponse, NamespaceSetRequest, NamespaceSetResponse,
-    NamespaceSpecificRequest, NamespaceUpsertRequest, SingleNamespaceResponse,
-};
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::namespace::{Namespace, NamespaceListResponse, NamespaceSetResponse, SingleNamespaceResponse};
 use crate::wire::class::server::{HAS_VARIABLES, says_namespace_is_in_use};
 use crate::wire::entry::Command;
+use crate::wire::methods::{DeleteNamespaces, GetNamespace, GetNamespaces, ListNamespaces, UpsertNamespaces};
 
+use super::Ctx;
 use super::acl::policies::{description_error, is_name};
-use super::answer::{DEFAULT_NAMESPACE, HandlerResult, arguments, blocking, body};
+use super::answer::{Call, DEFAULT_NAMESPACE, HandlerResult, blocking};
 use super::auth::access::access;
 use super::list::page;
 use super::memory::check_list;
 use super::outcome::{Finish, Outcome};
 use super::var::check::errors;
-use super::{Ctx, Request};
 
 /// Namespace.ListNamespaces: those that the caller may see.
-pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(super) fn list(request: &Call<'_, ListNamespaces>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query, ctx)?;
     let index = state.namespaces_index().max(access.changed_at(state));
@@ -35,38 +32,35 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
         let (namespaces, next) = page::by_key(&args.query, filter.as_ref(), rows, |row| &row.name, is_visible)?;
         meta.next_token = next;
         check_list(namespaces.iter().map(|row| row.weight()), state, ctx)?;
-        Ok(body(&NamespaceListResponse { namespaces: namespaces.into_iter().cloned().collect(), meta }))
+        Ok(request.reply(&NamespaceListResponse { namespaces: namespaces.into_iter().cloned().collect(), meta }))
     })
 }
 
-/// Namespace.GetNamespace.
-pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NamespaceSpecificRequest = arguments(request)?;
+pub(super) fn get(request: &Call<'_, GetNamespace>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.sees_namespace(&args.name))?;
     let namespace = state.namespace(&args.name);
     let index = namespace.map_or(state.namespaces_index(), |namespace| Index(namespace.modify_index));
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let namespace = namespace.map(|namespace| Namespace::clone(namespace));
-        Ok(body(&SingleNamespaceResponse { namespace, meta }))
+        Ok(request.reply(&SingleNamespaceResponse { namespace, meta }))
     })
 }
 
-/// Namespace.GetNamespaces.
-pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NamespaceSetRequest = arguments(request)?;
+pub(super) fn get_set(request: &Call<'_, GetNamespaces>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.query.auth_token, state, ctx)?.require_management()?;
     blocking(request, ctx, &args.query, state.namespaces_index(), watch_keys, |meta| {
         let namespaces = args.namespaces.iter().filter_map(|name| state.namespace(name));
         check_list(namespaces.clone().map(|row| row.weight()), state, ctx)?;
         let namespaces = namespaces.map(|one| (one.name.clone(), Namespace::clone(one))).collect();
-        Ok(body(&NamespaceSetResponse { namespaces, meta }))
+        Ok(request.reply(&NamespaceSetResponse { namespaces, meta }))
     })
 }
 
-/// Namespace.UpsertNamespaces.
-pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NamespaceUpsertRequest = arguments(request)?;
+pub(super) fn upsert(request: &Call<'_, UpsertNamespaces>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {
         return Err("must specify at least one namespace".into());
@@ -87,8 +81,8 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
 }
 
 /// Namespace.DeleteNamespaces: all or none. One that does not exist uses up an entry, as in Nomad.
-pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NamespaceDeleteRequest = arguments(request)?;
+pub(super) fn delete(request: &Call<'_, DeleteNamespaces>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {
         return Err("must specify at least one namespace to delete".into());

@@ -23,10 +23,11 @@ use crate::wire::body::session::WriteStamp;
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::entry::{Command, CommandTag};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, shared};
 
-use super::acl::begin;
-use super::answer::{coded, into_outcome};
+use super::answer::{arguments, coded, into_outcome};
+use super::auth::access::access;
 use super::outcome::{Effect, Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
@@ -312,25 +313,26 @@ pub(crate) fn repeat(
 
 /// Whether a stored continuation can stem from a call of `method`.
 fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool {
-    let origins: &[&str] = match kept {
-        Finish::NodeRegister { .. } => &["Node.Register"],
-        Finish::NodeUpdateStatus { .. } => &["Node.UpdateStatus"],
-        Finish::LockRenew { .. } => &["Variables.RenewLock"],
-        Finish::AclTokens(_) if answered.tag == CommandTag::AclBootstrap as u64 => &["ACL.Bootstrap"],
-        Finish::AclTokens(_) => &["ACL.UpsertTokens"],
-        Finish::AclRoles(_) => &["ACL.UpsertRoles", "Holdfast.RoleCas"],
-        Finish::ConsulAcl { .. } if answered.tag == CommandTag::ConsulLogin as u64 => &["Holdfast.ConsulLogin"],
-        Finish::ConsulAcl { .. } => &["Holdfast.ConsulACLWrite"],
-        Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
-        Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
-        Finish::KvWrite if answered.tag == CommandTag::KvBatch as u64 => &["Holdfast.KVBatch"],
-        Finish::KvWrite => &["Holdfast.KVApply", "Holdfast.KVTxn"],
-        Finish::KvSessionCreated(_) => &["Holdfast.KVSessionCreate", "Holdfast.KVSessionCreateChecked"],
-        Finish::Decided(_) => return true,
+    match kept {
+        Finish::NodeRegister { .. } => method.is(methods::NodeRegister),
+        Finish::NodeUpdateStatus { .. } => method.is(methods::NodeUpdateStatus),
+        Finish::LockRenew { .. } => method.is(methods::VariablesRenewLock),
+        Finish::AclTokens(_) if answered.tag == CommandTag::AclBootstrap as u64 => method.is(methods::AclBootstrap),
+        Finish::AclTokens(_) => method.is(methods::AclUpsertTokens),
+        Finish::AclRoles(_) => method.is(methods::AclUpsertRoles) || method.is(methods::RoleCas),
+        Finish::ConsulAcl { .. } if answered.tag == CommandTag::ConsulLogin as u64 => method.is(methods::ConsulLogin),
+        Finish::ConsulAcl { .. } => method.is(methods::ConsulAclWrite),
+        Finish::OneTimeToken(_) => method.is(methods::AclUpsertOneTimeToken),
+        Finish::Exchanged(_) => method.is(methods::AclExchangeOneTimeToken),
+        Finish::KvWrite if answered.tag == CommandTag::KvBatch as u64 => method.is(methods::KvBatch),
+        Finish::KvWrite => method.is(methods::KvApply) || method.is(methods::KvTxn),
+        Finish::KvSessionCreated(_) => {
+            method.is(methods::KvSessionCreate) || method.is(methods::KvSessionCreateChecked)
+        }
+        Finish::Decided(_) => true,
         // A write of variables stores no continuation, so it cannot be the origin of this one.
-        _ => return !matches!(method.name, "Variables.Apply" | "Holdfast.VariablesTxn"),
-    };
-    origins.contains(&method.name)
+        _ => !method.is(methods::VariablesApply) && !method.is(methods::VariablesTxn),
+    }
 }
 
 /// Whether the caller may see the reply that a stored continuation builds from the current state. `run_again` runs the
@@ -366,7 +368,8 @@ fn may_see(
         Finish::ConsulAcl { id, .. } => WriteOnly::from_bytes(request.body)
             .is_ok_and(|args| super::acl::consul::may_see_written(&args.write.auth_token, id, state, ctx)),
         Finish::AclTokens(_) | Finish::AclRoles(_) => {
-            begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
+            let by = arguments::<WriteOnly>(request).ok().and_then(|it| access(&it.write.auth_token, state, ctx).ok());
+            ctx.server.acl_enabled && by.is_some_and(|by| by.acl.management)
         }
         _ => true,
     }

@@ -9,11 +9,12 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
-use crate::wire::body::search::{SearchRequest, SearchResponse};
+use crate::wire::body::search::SearchResponse;
+use crate::wire::methods::SearchPrefixSearch;
 
-use super::answer::{DENIED, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
+use super::Ctx;
+use super::answer::{Call, DENIED, HandlerResult, blocking_on_part, namespace_or_default};
 use super::auth::access::{Authorization, access};
-use super::{Ctx, Request};
 
 /// Maximum number of matches per context; a longer result is cut and flagged as truncated.
 const MATCHES_MAX: usize = 20;
@@ -31,8 +32,8 @@ const CONTEXTS: [(&str, Context); 3] =
     [("namespaces", Context::Namespaces), ("nodes", Context::Nodes), ("vars", Context::Vars)];
 
 /// Search.PrefixSearch. Only the contexts that the caller may see are searched.
-pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: SearchRequest = arguments(request)?;
+pub(super) fn prefix(request: &Call<'_, SearchPrefixSearch>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let namespace = namespace_or_default(&args.query.namespace);
     let all = matches!(args.context.as_str(), "" | "all");
@@ -59,7 +60,7 @@ pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
             found.truncate(MATCHES_MAX);
             matches.insert(name.to_owned(), found);
         }
-        Ok(body(&SearchResponse { matches, truncations, meta }))
+        Ok(request.reply(&SearchResponse { matches, truncations, meta }))
     })
 }
 

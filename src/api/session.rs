@@ -13,16 +13,17 @@ use crate::state::State;
 use crate::state::same_secret_bytes;
 use crate::state::session::{MAX_SESSIONS_OF_ONE, SequenceStatus, Session};
 use crate::state::var::VarOutcome;
-use crate::wire::body::query::{GenericRequest, WriteMeta};
+use crate::wire::body::query::WriteMeta;
 use crate::wire::body::session::{
-    KEY_BYTES, MAX_NAME_BYTES, SessionKey, SessionListReply, SessionOpenRequest, SessionOutcomeReply,
-    SessionOutcomeRequest, SessionReply, SessionRequest, SessionStub,
+    KEY_BYTES, MAX_NAME_BYTES, SessionKey, SessionListReply, SessionOpenRequest, SessionOutcomeReply, SessionReply,
+    SessionStub,
 };
 use crate::wire::class::{SESSION_EXPIRED, WRONG_SESSION_KEY};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
+use crate::wire::methods::{self, SessionClose, SessionKeepAlive, SessionList, SessionOutcome};
 
-use super::answer::{DENIED, HandlerResult, arguments, body, coded, nanos, query_meta, stored};
+use super::answer::{Call, DENIED, HandlerResult, body, coded, nanos, query_meta, stored};
 use super::auth::access::{Identity, access};
 use super::auth::secrets::secret_bits;
 use super::outcome::{Finish, Outcome};
@@ -35,9 +36,8 @@ pub const MIN_TTL: Duration = Duration::from_secs(5);
 /// The maximum TTL.
 pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Session.Open.
-pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: SessionOpenRequest = arguments(request)?;
+pub(super) fn open(request: &Call<'_, methods::SessionOpen>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let accessor_id = if args.server_id.is_empty() {
         let access = access(&args.write.auth_token, state, ctx)?;
         access.require(!matches!(access.identity, Identity::Anonymous))?;
@@ -90,9 +90,8 @@ pub(super) fn finish_open(key: &SessionKey, ttl: i64, index: Index) -> HandlerRe
     Ok(body(&SessionReply { id: index.0, key: key.clone(), ttl, meta: WriteMeta { index: index.0 } }))
 }
 
-/// Session.KeepAlive.
-pub(super) fn keep_alive(request: &Request<'_>, state: &State, _ctx: &Ctx) -> HandlerResult {
-    let args: SessionRequest = arguments(request)?;
+pub(super) fn keep_alive(request: &Call<'_, SessionKeepAlive>, state: &State, _ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let session = owned(args.id, &args.key, state).map_err(stored)?;
     let finish = Finish::SessionKept { id: session.id, ttl: session.open.ttl };
     Ok(Outcome::Propose { command: Command::SessionKeepAlive { id: args.id }, finish })
@@ -104,8 +103,8 @@ pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> HandlerResul
 }
 
 /// Session.Close. Without the session's key, the caller needs `operator:write`.
-pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: SessionRequest = arguments(request)?;
+pub(super) fn close(request: &Call<'_, SessionClose>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     if args.key.0.is_empty() {
         let access = access(&args.write.auth_token, state, ctx)?;
         access.require(access.acl.operator_write())?;
@@ -116,12 +115,11 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     Ok(Outcome::Propose { command: Command::SessionClose { id: args.id }, finish: Finish::WriteMeta })
 }
 
-/// Session.Outcome.
-pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: SessionOutcomeRequest = arguments(request)?;
+pub(super) fn outcome(request: &Call<'_, SessionOutcome>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let meta = query_meta(ctx, state.api_index().0.max(1));
     let reply = |outcome: &str, write_index, error: String| {
-        Ok(body(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
+        Ok(request.reply(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
     };
     let session = match owned(args.id, &args.key, state) {
         Err(SESSION_EXPIRED) => return reply("expired", 0, String::new()),
@@ -156,13 +154,13 @@ fn refusal(result: &ApplyResult) -> Option<String> {
     }
 }
 
-/// Session.List.
-pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(super) fn list(request: &Call<'_, SessionList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let meta = query_meta(ctx, state.sessions_index().0.max(1));
-    Ok(body(&SessionListReply { sessions: state.sessions().map(|session| stub(session, state)).collect(), meta }))
+    Ok(request
+        .reply(&SessionListReply { sessions: state.sessions().map(|session| stub(session, state)).collect(), meta }))
 }
 
 fn stub(session: &Session, state: &State) -> SessionStub {

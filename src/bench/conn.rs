@@ -4,8 +4,9 @@ use crate::base::time::Instant;
 use crate::bench::args::Span;
 use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::report::{Latencies, Report};
-use crate::bench::{Bench, PING, span_parameters};
+use crate::bench::{Bench, span_parameters};
 use crate::console::Failure;
+use crate::wire::methods::{self, RpcMethod};
 
 /// Counts the connections that completed their ping.
 struct ConnLoad {
@@ -18,7 +19,7 @@ struct ConnLoad {
 
 impl Load for ConnLoad {
     fn up(&mut self, link: &mut Link, now: Instant) -> Result<(), Failure> {
-        link.call(0, PING, &self.ping, now)
+        link.call(0, methods::StatusPing::NAME, &self.ping, now)
     }
 
     fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {

@@ -15,6 +15,7 @@ use crate::wire::body::node_call::{
     NodeArgument, NodeBatchDeregisterRequest, NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest,
 };
 use crate::wire::body::query::WriteRequest;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Encoder, Msg, Raw};
 
 /// Nodes deregistered by one call.
@@ -156,7 +157,7 @@ pub(crate) fn registrations<'a>(
     region: &'a str,
 ) -> OnceEach<'a, NodeRegisterRequest, NodeUpdateResponse, String> {
     let identity = |reply: NodeUpdateResponse| reply.signed_identity.unwrap_or_default();
-    OnceEach::new("Node.Register", nodes.len(), |nth| nodes[nth].registration(region), identity)
+    OnceEach::new(methods::NodeRegister::NAME, nodes.len(), |nth| nodes[nth].registration(region), identity)
 }
 
 /// Sends `status` once for each node. The results are the indexes of the changes.
@@ -167,7 +168,7 @@ pub(crate) fn status_changes<'a>(
 ) -> OnceEach<'a, NodeUpdateStatusRequest, NodeUpdateResponse, u64> {
     let request = |nth: usize| nodes[nth].heartbeat(region, status, &nodes[nth].secret);
     let index = |reply: NodeUpdateResponse| reply.node_modify_index.max(reply.meta.index);
-    OnceEach::new("Node.UpdateStatus", nodes.len(), request, index)
+    OnceEach::new(methods::NodeUpdateStatus::NAME, nodes.len(), request, index)
 }
 
 /// Sends heartbeats with the status `ready` for all nodes in turn, without end. Like an agent, each node authenticates
@@ -177,7 +178,7 @@ pub(crate) fn heartbeats(nodes: &[BenchNode], identities: &[String], region: &st
         let token = if identity.is_empty() { &node.secret } else { identity };
         node.heartbeat(region, "ready", token).to_bytes()
     };
-    RoundRobin::new("Node.UpdateStatus", nodes.iter().zip(identities).map(beat).collect())
+    RoundRobin::new(methods::NodeUpdateStatus::NAME, nodes.iter().zip(identities).map(beat).collect())
 }
 
 /// Deregisters nodes in batches. A server refuses a whole batch if one of its nodes is gone, so a failed batch is
@@ -191,7 +192,7 @@ pub(crate) fn deregister(context: &Context, nodes: &[BenchNode]) -> Result<(), F
     let remove = |nodes: &[BenchNode]| {
         let node_ids = nodes.iter().map(|node| node.id.clone()).collect();
         let request = NodeBatchDeregisterRequest { node_ids, write: context.write() };
-        client.call::<_, Raw>("Node.BatchDeregister", &request)
+        client.invoke(methods::NodeBatchDeregister, &request)
     };
     for batch in nodes.chunks(DEREGISTER_BATCH) {
         if remove(batch).is_err() {

@@ -1,11 +1,12 @@
 //! `bench idle`: measures the memory and CPU cost of idle connections, and checks that they still work afterwards.
 
 use crate::base::time::Instant;
+use crate::bench::Bench;
 use crate::bench::args::{Open, Waiting};
 use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::report::{Latencies, Report};
-use crate::bench::{Bench, PING};
 use crate::console::Failure;
+use crate::wire::methods::{self, RpcMethod};
 
 /// Connections being made, or pinged, at the same time.
 const AT_ONCE: usize = 100;
@@ -27,7 +28,7 @@ struct Idlers {
 impl Load for Idlers {
     fn up(&mut self, link: &mut Link, now: Instant) -> Result<(), Failure> {
         match &self.ping_first {
-            Some(ping) => link.call(0, PING, ping, now),
+            Some(ping) => link.call(0, methods::StatusPing::NAME, ping, now),
             None => {
                 self.arrived += 1;
                 Ok(())
@@ -84,7 +85,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     let ping = bench.ping_body();
     let alive = net.ids();
     for (sent, link) in alive.iter().enumerate() {
-        net.call(*link, 0, PING, &ping)?;
+        net.call(*link, 0, methods::StatusPing::NAME, &ping)?;
         net.turn_while(&mut idlers, "pinging", |idlers| sent + 1 - idlers.arrived > AT_ONCE)?;
     }
     net.turn_while(&mut idlers, "pinging", |idlers| idlers.arrived < alive.len())?;

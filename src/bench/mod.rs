@@ -38,8 +38,6 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 use crate::wire::msgpack::Msg;
 
-/// A method that every server answers with an empty reply.
-const PING: &str = "Status.Ping";
 /// Connections that create or remove the nodes and variables of a bench, and streams on each.
 const PREPARING: Shape = Shape { connections: 2, streams: 16 };
 

@@ -8,13 +8,13 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::base::time::Instant;
-use crate::bench::PING;
 use crate::bench::link::{ConnAction, Link, LinkProtocol, Load, broken};
 use crate::bench::pipe::Pipe;
 use crate::client::{self, Client, Settings};
 use crate::console::Failure;
 use crate::mux::session::Limits;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Raw;
 
 /// Bytes read from a socket at a time.
@@ -283,7 +283,7 @@ impl Net {
         let client =
             Client::new(Settings { address: server.to_string(), waits_for_leader: false, ..self.settings.clone() });
         for _ in 0..DIAGNOSIS_PINGS {
-            match client.call::<_, Raw>(PING, &GenericRequest::default()) {
+            match client.invoke(methods::StatusPing, &GenericRequest::default()) {
                 Ok(_) | Err(client::Error::Answered { .. }) => return cause + LIMIT_REMEDY,
                 Err(client::Error::Deadline { .. }) => break,
                 Err(_) => {}

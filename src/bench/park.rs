@@ -15,12 +15,13 @@ use crate::bench::meter::Usage;
 use crate::bench::net::Net;
 use crate::bench::report::{Latencies, Report};
 use crate::bench::vars::BenchVars;
-use crate::bench::{Bench, PING, PREPARING, shape_parameters};
+use crate::bench::{Bench, PREPARING, shape_parameters};
 use crate::client::Client;
 use crate::console::Failure;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Msg, Raw};
 
 /// Bytes of a variable's value.
@@ -100,9 +101,9 @@ impl Subjects {
         match self {
             Subjects::Nodes(nodes) => {
                 let node = nodes.get(nth)?;
-                Some(("Node.Register", raw(node.registration(&bench.context.region).to_bytes())))
+                Some((methods::NodeRegister::NAME, raw(node.registration(&bench.context.region).to_bytes())))
             }
-            Subjects::Vars(vars) => Some(("Variables.Apply", raw(vars.set(nth).to_bytes()))),
+            Subjects::Vars(vars) => Some((methods::VariablesApply::NAME, raw(vars.set(nth).to_bytes()))),
         }
     }
 }
@@ -131,7 +132,7 @@ pub(crate) fn run(bench: &Bench<'_>, params: &ParkParams) -> Result<Report, Fail
 fn load(bench: &Bench<'_>, params: &ParkParams, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
     let indexes = subjects.make(bench)?;
     let writer = bench.context.client();
-    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.context.query() })?;
+    writer.invoke(methods::StatusPing, &GenericRequest { query: bench.context.query() })?;
     let mut parked = Parked::new(bench, params, subjects, indexes);
     let mut net = bench.connect(LinkProtocol::Multiplex, params.shape)?;
     net.turn_for(&mut parked, params.waiting.settle)?;
@@ -213,20 +214,27 @@ impl<'a> Parked<'a> {
         let nodes = match self.subjects {
             Subjects::Nodes(nodes) => nodes,
             Subjects::Vars(vars) => {
-                return ("Variables.Read", VariablesReadRequest { path: vars.path(place), query }.to_bytes());
+                return (
+                    methods::VariablesRead::NAME,
+                    VariablesReadRequest { path: vars.path(place), query }.to_bytes(),
+                );
             }
         };
         let node = nodes.get(place);
         let id = node.map(|node| node.id.clone()).unwrap_or_default();
         match self.params.query {
-            Query::List | Query::Var | Query::Vars => ("Node.List", GenericRequest { query }.to_bytes()),
-            Query::Node | Query::Nodes => {
-                ("Node.GetNode", NodeSpecificRequest { node_id: id, secret_id: String::new(), query }.to_bytes())
-            }
+            Query::List | Query::Var | Query::Vars => (methods::NodeList::NAME, GenericRequest { query }.to_bytes()),
+            Query::Node | Query::Nodes => (
+                methods::NodeGetNode::NAME,
+                NodeSpecificRequest { node_id: id, secret_id: String::new(), query }.to_bytes(),
+            ),
             Query::Allocs => {
                 let secret = node.map(|node| node.secret.clone()).unwrap_or_default();
                 let query = QueryOptions { auth_token: secret.clone(), ..query };
-                ("Node.GetClientAllocs", NodeSpecificRequest { node_id: id, secret_id: secret, query }.to_bytes())
+                (
+                    methods::NodeGetClientAllocs::NAME,
+                    NodeSpecificRequest { node_id: id, secret_id: secret, query }.to_bytes(),
+                )
             }
         }
     }

@@ -4,8 +4,9 @@ use crate::bench::args::{Shape, Span};
 use crate::bench::closed_loop::RoundRobin;
 use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
-use crate::bench::{Bench, PING, shape_parameters, span_parameters};
+use crate::bench::{Bench, shape_parameters, span_parameters};
 use crate::console::Failure;
+use crate::wire::methods::{self, RpcMethod};
 
 /// Runs `bench ping`, on multiplexed streams.
 ///
@@ -36,7 +37,8 @@ fn ping(
 ) -> Result<Report, Failure> {
     span_parameters(&mut report, span);
     let mut net = bench.connect(protocol, shape)?;
-    let outcome = bench.measure(&mut net, &mut RoundRobin::new(PING, vec![bench.ping_body()]), span)?;
+    let outcome =
+        bench.measure(&mut net, &mut RoundRobin::new(methods::StatusPing::NAME, vec![bench.ping_body()]), span)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);
     Ok(report)
 }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use crate::bench::args::Span;
 use crate::bench::report::{Latencies, Report};
-use crate::bench::{Bench, PING, span_parameters};
+use crate::bench::{Bench, span_parameters};
 use crate::client;
 use crate::client::{Client, PoolLimits, Settings, Speech};
 use crate::console::Failure;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::msgpack::Raw;
+use crate::wire::methods::{self};
 
 /// Length of one client's turn.
 const TURN: Duration = Duration::from_millis(50);
@@ -101,7 +101,7 @@ fn turn(client: &Client, request: &GenericRequest, tally: &mut Tally) -> Result<
     let begin = Instant::now();
     let mut at = begin;
     while at < begin + TURN {
-        client.call::<_, Raw>(PING, request)?;
+        client.invoke(methods::StatusPing, request)?;
         let now = Instant::now();
         tally.latencies.record(now - at);
         tally.calls += 1;

@@ -11,11 +11,12 @@ use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::net::Net;
 use crate::bench::report::{Latencies, Report};
 use crate::bench::vars::BenchVars;
-use crate::bench::{Bench, PING, shape_parameters};
+use crate::bench::{Bench, shape_parameters};
 use crate::console::Failure;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::methods::{self, RpcMethod};
+use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamingAck};
 
 /// Variables that are written in turn.
@@ -34,7 +35,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     report.parameter("settle", format!("{settle:?}"));
     let vars = BenchVars::new(bench, PATHS, 100);
     let writer = bench.context.client();
-    writer.call::<_, Raw>(PING, &GenericRequest { query: bench.context.query() })?;
+    writer.invoke(methods::StatusPing, &GenericRequest { query: bench.context.query() })?;
     let mut net = bench.connect(LinkProtocol::Multiplex, shape)?;
     let mut received = Subscribers { began: 0, events: 0 };
     net.turn_for(&mut received, settle)?;
@@ -52,7 +53,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     for nth in 0..writes {
         received.events = 0;
         let request = vars.set(nth % PATHS);
-        let write = || writer.call("Variables.Apply", &request);
+        let write = || writer.call(methods::VariablesApply::NAME, &request);
         let (begun, latency) =
             net.turn_during_write(&mut received, write, "telling", |received| received.events < subscribers)?;
         writes_took.record(latency);
@@ -77,7 +78,7 @@ fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, received: &mut Subs
     let mut begun = 0;
     for link in net.ids() {
         for channel in 0..shape.streams {
-            net.stream(link, channel, "Event.Stream", &argument)?;
+            net.stream(link, channel, methods::EventStream::NAME, &argument)?;
             begun += 1;
         }
         // A server queues few streams that it has not taken yet.

@@ -11,6 +11,7 @@ use crate::bench::{Bench, PREPARING, shape_parameters, span_parameters};
 use crate::console::Failure;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteMeta, WriteRequest};
 use crate::wire::body::var::{Variable, VariablesApplyRequest, VariablesReadRequest};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 /// Variables of one run, below a folder of its own.
@@ -68,7 +69,8 @@ impl BenchVars {
 
     fn once(&self, bench: &Bench<'_>, request: impl Fn(usize) -> VariablesApplyRequest) -> Result<Vec<u64>, Failure> {
         let mut net = bench.connect(LinkProtocol::Multiplex, PREPARING)?;
-        let mut writes = OnceEach::new("Variables.Apply", self.count, request, |reply: WriteMeta| reply.index);
+        let mut writes =
+            OnceEach::new(methods::VariablesApply::NAME, self.count, request, |reply: WriteMeta| reply.index);
         bench.exhaust(&mut net, &mut writes)?;
         Ok(writes.results)
     }
@@ -96,7 +98,7 @@ pub(crate) fn read(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, 
     let query = bench.context.fresh_query();
     let body = |nth| VariablesReadRequest { path: vars.path(nth), query: query.clone() }.to_bytes();
     let bodies = (0..params.count).map(body).collect();
-    with_vars(bench, &vars, || load(bench, "read", params, RoundRobin::new("Variables.Read", bodies)))
+    with_vars(bench, &vars, || load(bench, "read", params, RoundRobin::new(methods::VariablesRead::NAME, bodies)))
 }
 
 /// Runs `bench list`, which lists all variables in each call.
@@ -107,7 +109,7 @@ pub(crate) fn list(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, 
     let vars = BenchVars::new(bench, params.count, params.bytes);
     let query = QueryOptions { prefix: vars.folder.clone(), ..bench.context.fresh_query() };
     let body = GenericRequest { query }.to_bytes();
-    with_vars(bench, &vars, || load(bench, "list", params, RoundRobin::new("Variables.List", vec![body])))
+    with_vars(bench, &vars, || load(bench, "list", params, RoundRobin::new(methods::VariablesList::NAME, vec![body])))
 }
 
 /// Runs `bench write`, which writes the variables in turn.
@@ -117,7 +119,7 @@ pub(crate) fn list(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, 
 pub(crate) fn write(bench: &Bench<'_>, params: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, params.count, params.bytes);
     let bodies = (0..params.count).map(|nth| vars.set(nth).to_bytes()).collect();
-    let mut report = load(bench, "write", params, RoundRobin::new("Variables.Apply", bodies))?;
+    let mut report = load(bench, "write", params, RoundRobin::new(methods::VariablesApply::NAME, bodies))?;
     if let Err(failure) = vars.remove(bench) {
         report.note(format!("the variables could not be removed: {failure}"));
     }

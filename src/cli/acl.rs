@@ -14,16 +14,15 @@ use crate::cli::{Context, Exit, Failure, policy_file};
 use crate::console::log_line;
 use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
-    AclBootstrapRequest, AclPolicy, AclPolicyDeleteRequest, AclPolicyLink, AclPolicyListResponse, AclPolicyListStub,
-    AclPolicySetRequest, AclPolicySetResponse, AclPolicySpecificRequest, AclPolicyUpsertRequest, AclRole,
-    AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleLink, AclRoleListResponse, AclRoleListStub,
-    AclRoleUpsertRequest, AclRoleUpsertResponse, AclToken, AclTokenDeleteRequest, AclTokenListRequest,
-    AclTokenListResponse, AclTokenListStub, AclTokenSpecificRequest, AclTokenUpsertRequest, AclTokenUpsertResponse,
-    SingleAclPolicyResponse, SingleAclRoleResponse, SingleAclTokenResponse, WhoAmIResponse,
+    AclBootstrapRequest, AclPolicy, AclPolicyDeleteRequest, AclPolicyLink, AclPolicyListStub, AclPolicySetRequest,
+    AclPolicySpecificRequest, AclPolicyUpsertRequest, AclRole, AclRoleByIdRequest, AclRoleByNameRequest,
+    AclRoleDeleteRequest, AclRoleLink, AclRoleListStub, AclRoleUpsertRequest, AclToken, AclTokenDeleteRequest,
+    AclTokenListRequest, AclTokenListStub, AclTokenSpecificRequest, AclTokenUpsertRequest,
 };
 use crate::wire::body::node::go_zero_time;
-use crate::wire::body::query::{GenericRequest, GenericResponse};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::json::go_time_text;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Bytes;
 
 /// Runs an `acl` subcommand.
@@ -43,7 +42,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &AclCommand) 
                 return Err(Failure::Usage("--secret-file: the input is empty, so nothing was changed".to_owned()));
             }
             let request = AclBootstrapRequest { bootstrap_secret: secret.trim().to_owned(), write: context.write() };
-            let reply: AclTokenUpsertResponse = context.client().call("ACL.Bootstrap", &request)?;
+            let reply = context.client().invoke(methods::AclBootstrap, &request)?;
             show_tokens(context, out, &reply.tokens)
         }
         AclCommand::Token(command) => token(context, out, command),
@@ -59,7 +58,7 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
         TokenCommand::List => list_tokens(context, out),
         TokenCommand::Own | TokenCommand::Whoami => {
             let request = GenericRequest { query: context.query() };
-            let reply: WhoAmIResponse = context.client().call("ACL.WhoAmI", &request)?;
+            let reply = context.client().invoke(methods::AclWhoAmI, &request)?;
             let identity = reply.identity.unwrap_or_default();
             match identity.acl_token {
                 Some(token) if *command == TokenCommand::Own => show_tokens(context, out, &[token]),
@@ -102,7 +101,7 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
         }
         TokenCommand::Delete { accessor } => {
             let request = AclTokenDeleteRequest { accessor_ids: vec![accessor.clone()], write: context.write() };
-            let reply: GenericResponse = context.client().call("ACL.DeleteTokens", &request)?;
+            let reply = context.client().invoke(methods::AclDeleteTokens, &request)?;
             context.done(out, "Removed", accessor, reply.meta.index)
         }
     }
@@ -119,7 +118,7 @@ fn role_links(roles: &[String]) -> Option<Vec<AclRoleLink>> {
 
 fn fetch_token(context: &Context, accessor: &str) -> Result<AclToken, Failure> {
     let request = AclTokenSpecificRequest { accessor_id: accessor.to_owned(), query: context.fresh_query() };
-    let reply: SingleAclTokenResponse = context.client().call("ACL.GetToken", &request)?;
+    let reply = context.client().invoke(methods::AclGetToken, &request)?;
     reply
         .token
         .ok_or_else(|| Failure::Other(format!("there is no token {accessor:?}; see \"holdfast acl token list\"")))
@@ -127,7 +126,7 @@ fn fetch_token(context: &Context, accessor: &str) -> Result<AclToken, Failure> {
 
 fn upsert_token(context: &Context, out: &mut dyn Write, token: AclToken) -> Result<Exit, Failure> {
     let request = AclTokenUpsertRequest { tokens: vec![token], write: context.write() };
-    let reply: AclTokenUpsertResponse = context.client().call("ACL.UpsertTokens", &request)?;
+    let reply = context.client().invoke(methods::AclUpsertTokens, &request)?;
     let named = reply.tokens.iter().flat_map(|token| token.policies.iter().flatten()).cloned().collect();
     warn_of_unknown(context, named);
     show_tokens(context, out, &reply.tokens)
@@ -140,7 +139,7 @@ fn warn_of_unknown(context: &Context, names: Vec<String>) {
         return;
     }
     let request = AclPolicySetRequest { names: names.clone(), query: context.fresh_query() };
-    let Ok(known) = context.client().call::<_, AclPolicySetResponse>("ACL.GetPolicies", &request) else { return };
+    let Ok(known) = context.client().invoke(methods::AclGetPolicies, &request) else { return };
     for name in names.iter().filter(|name| !known.policies.contains_key(*name)) {
         log_line(&format!("warning: there is no policy {name:?}: the token gets no permissions from it"));
     }
@@ -148,7 +147,7 @@ fn warn_of_unknown(context: &Context, names: Vec<String>) {
 
 fn list_tokens(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = AclTokenListRequest { global_only: false, query: context.query() };
-    let reply: AclTokenListResponse = context.client().call("ACL.ListTokens", &request)?;
+    let reply = context.client().invoke(methods::AclListTokens, &request)?;
     let to_json = |one: &AclTokenListStub| {
         json!({
             "accessor": one.accessor_id, "name": one.name, "type": one.kind, "policies": one.policies,
@@ -202,7 +201,7 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
     match command {
         PolicyCommand::List => {
             let request = GenericRequest { query: context.query() };
-            let reply: AclPolicyListResponse = context.client().call("ACL.ListPolicies", &request)?;
+            let reply = context.client().invoke(methods::AclListPolicies, &request)?;
             let refused = refused(context, &reply.policies)?;
             list_policies(context.json, out, &reply.policies, &refused)?;
             Ok(Exit::Done)
@@ -220,7 +219,7 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
             };
             let policy = AclPolicy { name: name.clone(), description, rules, ..AclPolicy::default() };
             let request = AclPolicyUpsertRequest { policies: vec![policy], write: context.write() };
-            let reply: GenericResponse = context.client().call("ACL.UpsertPolicies", &request)?;
+            let reply = context.client().invoke(methods::AclUpsertPolicies, &request)?;
             context.done(out, "Applied", name, reply.meta.index)
         }
         PolicyCommand::Delete { name } => {
@@ -228,7 +227,7 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
                 log_line(&format!("warning: there is no policy {name:?}: no token loses a permission"));
             }
             let request = AclPolicyDeleteRequest { names: vec![name.clone()], write: context.write() };
-            let reply: GenericResponse = context.client().call("ACL.DeletePolicies", &request)?;
+            let reply = context.client().invoke(methods::AclDeletePolicies, &request)?;
             context.done(out, "Removed", name, reply.meta.index)
         }
     }
@@ -243,7 +242,7 @@ fn refused(context: &Context, policies: &[AclPolicyListStub]) -> Result<BTreeMap
     for some in policies.chunks(RULES_AT_ONCE) {
         let names = some.iter().map(|policy| policy.name.clone()).collect();
         let request = AclPolicySetRequest { names, query: context.query() };
-        let reply: AclPolicySetResponse = context.client().call("ACL.GetPolicies", &request)?;
+        let reply = context.client().invoke(methods::AclGetPolicies, &request)?;
         refused
             .extend(reply.policies.into_iter().filter_map(|(name, policy)| Some((name, why_refused(&policy.rules)?))));
     }
@@ -283,7 +282,7 @@ fn list_policies(
 
 fn fetch_policy(context: &Context, name: &str) -> Result<Option<AclPolicy>, Failure> {
     let request = AclPolicySpecificRequest { name: name.to_owned(), query: context.fresh_query() };
-    let reply: SingleAclPolicyResponse = context.client().call("ACL.GetPolicy", &request)?;
+    let reply = context.client().invoke(methods::AclGetPolicy, &request)?;
     Ok(reply.policy)
 }
 
@@ -318,7 +317,7 @@ fn role(context: &Context, out: &mut dyn Write, command: &RoleCommand) -> Result
     match command {
         RoleCommand::List => {
             let request = GenericRequest { query: context.query() };
-            let reply: AclRoleListResponse = context.client().call("ACL.ListRoles", &request)?;
+            let reply = context.client().invoke(methods::AclListRoles, &request)?;
             let to_json = |one: &AclRoleListStub| {
                 let policies = policy_names(one.policies.as_ref());
                 json!({"id": one.id, "name": one.name, "policies": policies})
@@ -354,7 +353,7 @@ fn role(context: &Context, out: &mut dyn Write, command: &RoleCommand) -> Result
         RoleCommand::Delete { role } => {
             let id = fetch_role(context, role)?.id;
             let request = AclRoleDeleteRequest { ids: vec![id], write: context.write() };
-            let reply: GenericResponse = context.client().call("ACL.DeleteRolesByID", &request)?;
+            let reply = context.client().invoke(methods::AclDeleteRolesById, &request)?;
             context.done(out, "Removed", role, reply.meta.index)
         }
     }
@@ -367,18 +366,23 @@ fn policy_names(links: Option<&Vec<AclPolicyLink>>) -> Vec<&str> {
 /// Fetches a role by ID if `role` looks like one, otherwise by name.
 fn fetch_role(context: &Context, role: &str) -> Result<AclRole, Failure> {
     let client = context.client();
-    let reply: SingleAclRoleResponse = if role.len() == UUID_BYTES {
-        client.call("ACL.GetRoleByID", &AclRoleByIdRequest { id: role.to_owned(), query: context.fresh_query() })?
+    let reply = if role.len() == UUID_BYTES {
+        client.invoke(
+            methods::AclGetRoleById,
+            &AclRoleByIdRequest { id: role.to_owned(), query: context.fresh_query() },
+        )?
     } else {
-        client
-            .call("ACL.GetRoleByName", &AclRoleByNameRequest { name: role.to_owned(), query: context.fresh_query() })?
+        client.invoke(
+            methods::AclGetRoleByName,
+            &AclRoleByNameRequest { name: role.to_owned(), query: context.fresh_query() },
+        )?
     };
     reply.role.ok_or_else(|| Failure::Other(format!("there is no role {role:?}; see \"holdfast acl role list\"")))
 }
 
 fn upsert_role(context: &Context, out: &mut dyn Write, role: AclRole) -> Result<Exit, Failure> {
     let request = AclRoleUpsertRequest { roles: vec![role], allow_missing_policies: false, write: context.write() };
-    let reply: AclRoleUpsertResponse = context.client().call("ACL.UpsertRoles", &request)?;
+    let reply = context.client().invoke(methods::AclUpsertRoles, &request)?;
     show_roles(context, out, &reply.roles)
 }
 

@@ -13,10 +13,9 @@ use clap_complete::env::{CompleteEnv, Shells};
 
 use crate::cli::args::{Cli, Global};
 use crate::cli::{Context, Failure, follow, node, output, server, service, settings, token};
-use crate::wire::body::namespace::NamespaceListResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::status::{Member, ServerMembersResponse};
-use crate::wire::body::var::VariablesListResponse;
+use crate::wire::body::status::Member;
+use crate::wire::methods::{self};
 
 /// The environment variable in which the shell passes its name when it asks for completions.
 const VARIABLE: &str = "HOLDFAST_COMPLETE";
@@ -155,7 +154,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
     let mut all: Vec<CompletionCandidate> = match names {
         Names::Topics => follow::PUBLISHED_TOPICS.iter().map(CompletionCandidate::new).collect(),
         Names::Namespaces => {
-            let reply: NamespaceListResponse = client.call("Namespace.ListNamespaces", &GenericRequest { query })?;
+            let reply = client.invoke(methods::ListNamespaces, &GenericRequest { query })?;
             reply.namespaces.iter().map(|one| described(&one.name, &one.description)).collect()
         }
         Names::Nodes => {
@@ -183,7 +182,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
         }
         Names::Servers | Names::ServerIds => {
             let request = GenericRequest { query: context.query() };
-            let reply: ServerMembersResponse = client.call("Status.Members", &request)?;
+            let reply = client.invoke(methods::StatusMembers, &request)?;
             let name = |member: &Member| match names {
                 Names::Servers => described(&member.name, &server::rpc_address(member)),
                 _ => described(server::tag(member, "id"), &member.name),
@@ -192,7 +191,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
         }
         Names::Variables => {
             let request = GenericRequest { query: QueryOptions { namespace: namespace.to_owned(), ..query } };
-            let reply: VariablesListResponse = client.call("Variables.List", &request)?;
+            let reply = client.invoke(methods::VariablesList, &request)?;
             let steps: BTreeSet<&str> = reply.data.iter().map(|var| step(&var.path, word)).collect();
             steps.into_iter().map(CompletionCandidate::new).collect()
         }

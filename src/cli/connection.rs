@@ -12,6 +12,7 @@ use crate::cli::{Context, Failure, environment, region, settings, token};
 use crate::client::{self, Class, Client, Scope, Settings};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
+use crate::wire::methods::{self};
 
 /// A client, with the sources of its credentials.
 #[derive(Clone)]
@@ -185,7 +186,7 @@ impl Connection {
         let query = QueryOptions { min_query_index: index, max_query_time, ..self.scope.fresh() };
         // Servers add up to a sixteenth to the wait.
         let limit = self.client.settings().timeout.saturating_add(wait + wait / 16);
-        self.client.call_within("Variables.Read", &VariablesReadRequest { path: path.to_owned(), query }, limit)
+        self.client.invoke_within(methods::VariablesRead, &VariablesReadRequest { path: path.to_owned(), query }, limit)
     }
 }
 

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use crate::api::methods;
+use crate::api::methods::row;
 use crate::cli::enrolment::machine_profile::choice::with_readers;
 use crate::cli::{Context, Failure};
 use crate::client::{Class, Error};
 use crate::console::log_line;
-use crate::wire::body::acl::{AclToken, WhoAmIResponse};
+use crate::wire::body::acl::AclToken;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::service::ServiceSummariesResponse;
 use crate::wire::body::var::{LockBreakRequest, VariablesApplyRequest};
 use crate::wire::class::{ErrorKind, NO_LEADER};
+use crate::wire::methods::{self, RpcMethod, Unary};
 use crate::wire::msgpack::Msg;
 
 /// Time limit for one request about a failure.
@@ -44,13 +44,17 @@ pub(super) fn detail(context: &Context, failure: &Failure) -> Option<String> {
     }
 }
 
-fn call<R: Msg>(context: &Context, method: &str, query: QueryOptions) -> Result<R, Error> {
+fn call<M: Unary<Request = GenericRequest>>(
+    context: &Context,
+    method: M,
+    query: QueryOptions,
+) -> Result<M::Reply, Error> {
     let limit = context.settings.timeout.min(CALL_TIME_MAX);
-    context.client().call_within(method, &GenericRequest { query }, limit)
+    context.client().invoke_within(method, &GenericRequest { query }, limit)
 }
 
 fn why_leaderless(context: &Context) -> Option<String> {
-    let health: HealthResponse = call(context, "Holdfast.Health", context.query()).ok()?;
+    let health: HealthResponse = call(context, methods::HoldfastHealth, context.query()).ok()?;
     let condition = health.conditions.iter().find(|condition| condition.is_unavailable())?;
     Some(format!("{} reports: {}; {}", health.name, condition.cause, condition.remedy))
 }
@@ -60,7 +64,7 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
     // Read the record first, because the request below may be denied too.
     let denied = context.interactive.as_ref().and_then(|shared| shared.denied());
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
-    let holder = match call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
+    let holder = match call(context, methods::AclWhoAmI, context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
         Err(error) if !context.token.is_empty() => {
             // Servers deny a relay's client in the same way if its certificate is revoked.
@@ -74,14 +78,14 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
 }
 
 fn lacks_leader(context: &Context) -> bool {
-    call::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
+    call(context, methods::StatusLeader, context.query()).is_ok_and(|leader| leader.is_empty())
 }
 
 /// Warns if failures go unrecorded, for a command that has shown the health of nodes or services.
 pub(super) fn warn_if_outdated(context: &Context) {
     // A lookup in all namespaces needs no permission.
     let query = QueryOptions { namespace: "*".to_owned(), per_page: 1, ..context.query() };
-    let lookup = || call::<ServiceSummariesResponse>(context, "Holdfast.ServiceSummaries", query);
+    let lookup = || call(context, methods::ServiceSummaries, query);
     if lacks_leader(context) {
         log_line("warning: the server knows no leader, so these statuses may be out of date");
     } else if lookup().is_ok_and(|reply| !reply.meta.known_leader) {
@@ -91,7 +95,7 @@ pub(super) fn warn_if_outdated(context: &Context) {
 
 /// Warns if the servers require tokens and none was given. For an empty list, which servers return instead of a denial.
 pub(super) fn warn_if_anonymous(context: &Context) {
-    let who = || call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
+    let who = || call(context, methods::AclWhoAmI, context.query()).ok()?.identity?.acl_token;
     if context.token.is_empty() && who().is_some_and(|token| token.accessor_id == "anonymous") {
         log_line(&with_readers("warning: no token was given, so only what anonymous callers may list was found"));
     }
@@ -99,7 +103,7 @@ pub(super) fn warn_if_anonymous(context: &Context) {
 
 /// Whether the caller is known to have every permission.
 pub(super) fn may_do_anything(context: &Context) -> bool {
-    let who = || call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
+    let who = || call(context, methods::AclWhoAmI, context.query()).ok()?.identity?.acl_token;
     who().is_some_and(|token| holder(&token).is_none())
 }
 
@@ -133,34 +137,34 @@ fn holder(token: &AclToken) -> Option<String> {
 
 /// Returns the permission that a request needs, in the notation of holdfast-rights(7).
 fn needed(method: &str, argument: &[u8]) -> Option<String> {
-    let permission = methods::row(method)?.permission;
+    let permission = row(method)?.permission;
     let on = |permission: &str, path: &str, namespace: &str| {
         let namespace = if namespace.is_empty() { "default" } else { namespace };
         format!("{permission} on {path:?} in the namespace {namespace:?}")
     };
     let needs = match (method, permission) {
-        ("Variables.Apply", _) => {
+        (methods::VariablesApply::NAME, _) => {
             let request = VariablesApplyRequest::from_bytes(argument).ok()?;
             let var = request.var?;
             let permission = if request.op.starts_with("delete") { "variables:destroy" } else { permission };
             on(permission, &var.path, if var.namespace.is_empty() { &request.write.namespace } else { &var.namespace })
         }
-        ("Holdfast.VariablesTxn", _) => {
+        (methods::VariablesTxn::NAME, _) => {
             "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
         }
         _ if method.starts_with("Holdfast.KV") => {
             "a rule on variables in consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
         }
-        ("Event.Stream", _) => {
+        (methods::EventStream::NAME, _) => {
             "node:read for --topic Node, read-job in the namespace for --topic Service, a rule on variables of the \
              namespace for --topic Variable, and a management token for other topics or for all"
                 .to_owned()
         }
         (_, "management" | "own, or management" | "acl, or management") => "a management token".to_owned(),
-        ("Node.Deregister" | "Node.UpdateDrain" | "Node.UpdateEligibility", _) => {
+        (methods::NodeDeregister::NAME | methods::NodeUpdateDrain::NAME | methods::NodeUpdateEligibility::NAME, _) => {
             "node:write and, for a node without an agent, the permission to publish its services".to_owned()
         }
-        ("ServiceRegistration.DeleteByID", _) => {
+        (methods::ServiceDeleteById::NAME, _) => {
             "namespace:submit-job or delete-service-registration and, on a node without an agent, node:write".to_owned()
         }
         (_, "a token") => "a valid token".to_owned(),

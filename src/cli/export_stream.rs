@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 use crate::cli::{Context, Failure};
 use crate::client::pauses::Pauses;
 use crate::client::{Error, Stream};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::ErrorKind;
 use crate::wire::export::ExportPart;
+use crate::wire::methods::{RpcMethod, Streamed};
 use crate::wire::msgpack::Msg;
 
 /// Time without a message after which an export fails.
@@ -26,13 +28,14 @@ fn next(stream: &mut Stream) -> Result<ExportPart, Error> {
 /// Fails if the server refuses, or is lost.
 pub(super) fn read(
     context: &Context,
-    method: &str,
+    method: impl RpcMethod<Request = GenericRequest, Reply = Streamed>,
     query: &QueryOptions,
     mut take: impl FnMut(ExportPart) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let (client, mut pauses, deadline) = (context.client(), Pauses::default(), Instant::now() + BUSY_TIME_MAX);
+    let request = GenericRequest { query: query.clone() };
     let (mut part, mut stream) = loop {
-        let first = client.stream(method, query).and_then(|mut stream| Ok((next(&mut stream)?, stream)));
+        let first = client.open_stream(method, &request).and_then(|mut stream| Ok((next(&mut stream)?, stream)));
         match first {
             Err(error) if error.kind() == ErrorKind::UnknownMethod => return Ok(false),
             // A follower has passed the call to a leader that lacks the method.

@@ -18,7 +18,8 @@ use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
-use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::body::status::ServersRequest;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -60,7 +61,7 @@ pub(crate) fn events(
     let mut index = args.index;
     let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
         let request = EventStreamRequest { topics: topics.clone(), index, query: connection.scope().query() };
-        let mut stream = connection.client().stream("Event.Stream", &request)?;
+        let mut stream = connection.client().open_stream(methods::EventStream, &request)?;
         attempt.opened_at = Some(Instant::now());
         if std::mem::replace(&mut has_opened, true) && is_from_now && next_index.is_none() {
             log_line("warning: the stream has begun anew, so events from the time in between are missing");
@@ -95,7 +96,7 @@ fn index_after(document: &[u8]) -> Option<i64> {
 /// Returns the index at which a stream of new events continues if it is lost before its first one.
 fn index_after_now(context: &Context) -> Option<i64> {
     let request = ServersRequest { known: 0, query: context.query(), ..Default::default() };
-    let reply: ServersResponse = context.client().call("Holdfast.Servers", &request).ok()?;
+    let reply = context.client().invoke(methods::HoldfastServers, &request).ok()?;
     i64::try_from(reply.index).ok().filter(|last| *last > 0).map(|last| last.saturating_add(1))
 }
 
@@ -199,7 +200,7 @@ pub(crate) fn monitor(
     };
     let read_stream = |connection: &Connection, attempt: &mut Attempt| -> Result<Infallible, Failure> {
         let request = MonitorRequest { query: connection.scope().query(), ..request.clone() };
-        let mut stream = connection.client().stream("Agent.Monitor", &request)?;
+        let mut stream = connection.client().open_stream(methods::AgentMonitor, &request)?;
         attempt.opened_at = Some(Instant::now());
         loop {
             let message = stream.next(MONITOR_SILENCE_MAX)?.ok_or_else(|| ended(context))?;

@@ -11,10 +11,10 @@ use crate::cli::var::history::remarks;
 use crate::cli::{Context, Exit, Failure};
 use crate::console::log_line;
 use crate::wire::body::namespace::{
-    Namespace, NamespaceDeleteRequest, NamespaceListResponse, NamespaceSpecificRequest, NamespaceUpsertRequest,
-    SingleNamespaceResponse,
+    Namespace, NamespaceDeleteRequest, NamespaceSpecificRequest, NamespaceUpsertRequest,
 };
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::methods::{self};
 
 /// Runs a `namespace` subcommand.
 ///
@@ -28,7 +28,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCom
         NamespaceCommand::Delete { name } => {
             let request = NamespaceDeleteRequest { namespaces: vec![name.clone()], write: context.write() };
             let erased = remarks::stat(context, name, "").map_or(0, |history| history.earlier);
-            let reply: GenericResponse = context.client().call("Namespace.DeleteNamespaces", &request)?;
+            let reply = context.client().invoke(methods::DeleteNamespaces, &request)?;
             let (index, versions) = (reply.meta.index, remarks::earlier_versions(erased));
             let remark = if erased > 0 { format!("\nThis erased {versions} of its variables") } else { String::new() };
             let text = format!("Removed {}, index {index}{remark}", output::clean(name));
@@ -39,7 +39,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCom
 
 fn list(context: &Context, out: &mut dyn Write, prefix: &str) -> Result<Exit, Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..context.query() };
-    let reply: NamespaceListResponse = context.client().call("Namespace.ListNamespaces", &GenericRequest { query })?;
+    let reply = context.client().invoke(methods::ListNamespaces, &GenericRequest { query })?;
     let row = |one: &Namespace| [output::clean(&one.name), output::or_dash(&one.description)];
     context.print_list(out, &reply.namespaces, to_json, ["Name", "Description"], row)
 }
@@ -53,7 +53,7 @@ pub(crate) fn warn_if_unknown(context: &Context, name: &str) {
 
 fn fetch(context: &Context, name: &str) -> Result<Option<Namespace>, Failure> {
     let request = NamespaceSpecificRequest { name: name.to_owned(), query: context.fresh_query() };
-    let reply: SingleNamespaceResponse = context.client().call("Namespace.GetNamespace", &request)?;
+    let reply = context.client().invoke(methods::GetNamespace, &request)?;
     Ok(reply.namespace)
 }
 
@@ -97,7 +97,7 @@ fn apply(
         one.meta = Some(meta.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?);
     }
     let request = NamespaceUpsertRequest { namespaces: vec![one], write: context.write() };
-    let reply: GenericResponse = context.client().call("Namespace.UpsertNamespaces", &request)?;
+    let reply = context.client().invoke(methods::UpsertNamespaces, &request)?;
     context.done(out, "Applied", name, reply.meta.index)
 }
 

@@ -8,7 +8,7 @@ use crate::cli::kv::read::names;
 use crate::cli::{Context, output, var};
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::VariablesListResponse;
+use crate::wire::methods::{self};
 
 /// The store that the user has not asked.
 #[derive(Clone, Copy)]
@@ -27,7 +27,7 @@ impl Other {
                 let query = var::query(context, var::DEFAULT_NAMESPACE);
                 let request =
                     GenericRequest { query: QueryOptions { prefix: prefix.to_owned(), per_page: 1, ..query } };
-                let reply: VariablesListResponse = context.client().call("Variables.List", &request).ok()?;
+                let reply = context.client().invoke(methods::VariablesList, &request).ok()?;
                 reply.data.into_iter().next().map(|var| var.path)
             }
         }

@@ -8,9 +8,9 @@ use crate::cli::args::{
 };
 use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self};
 
 /// The region of servers that are configured with none.
 pub(super) const DEFAULT: &str = "global";
@@ -93,7 +93,7 @@ fn is_default(global: &Global) -> bool {
 fn request_region(settings: Settings, needs_holdfast: bool) -> Result<Reached, Failure> {
     let (client, began) = (Client::new(settings), Instant::now());
     let request = GenericRequest::default();
-    let region = match client.call::<_, HealthResponse>("Holdfast.Health", &request) {
+    let region = match client.invoke(methods::HoldfastHealth, &request) {
         Ok(process) if !process.region.is_empty() => process.region,
         Err(error)
             if needs_holdfast
@@ -106,7 +106,7 @@ fn request_region(settings: Settings, needs_holdfast: bool) -> Result<Reached, F
         }
         // Nomad's servers do not say. If they know only one region, it is theirs.
         Ok(_) | Err(client::Error::Answered { .. } | client::Error::Malformed(_)) => {
-            let known: Vec<String> = client.call("Region.List", &request).unwrap_or_default();
+            let known: Vec<String> = client.invoke(methods::RegionList, &request).unwrap_or_default();
             <[String; 1]>::try_from(known).map_or_else(|_| DEFAULT.to_owned(), |[only]| only)
         }
         Err(error) if !matches!(error, client::Error::Deadline { .. }) && began.elapsed() < IMMEDIATE => {

@@ -10,11 +10,12 @@ use crate::cli::args::ServerCommand;
 use crate::cli::output;
 use crate::cli::{Context, Exit, Failure};
 use crate::client::Client;
-use crate::wire::body::health::{HealthCondition, HealthResponse, ServerConditionsResponse};
+use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::node::{go_time_unix_nanos, go_zero_time};
-use crate::wire::body::operator::{OperatorHealthReply, ServerHealth};
+use crate::wire::body::operator::ServerHealth;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
+use crate::wire::methods::{self};
 
 /// Runs a `server` subcommand.
 ///
@@ -35,9 +36,9 @@ pub(crate) fn yes_no(yes: bool) -> String {
 fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let client = context.client();
     let request = GenericRequest { query: context.query() };
-    let reply: ServerMembersResponse = client.call("Status.Members", &request)?;
+    let reply = client.invoke(methods::StatusMembers, &request)?;
     // The server reports the leader that it knows of, if any. Members are listed either way.
-    let leader: String = client.call("Status.Leader", &request)?;
+    let leader: String = client.invoke(methods::StatusLeader, &request)?;
     let to_json = |member: &Member| {
         json!({
             "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
@@ -110,7 +111,7 @@ pub(crate) fn rpc_address(member: &Member) -> String {
 pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
     let client = context.client();
-    let reply: OperatorHealthReply = match client.call("Operator.ServerHealth", &request) {
+    let reply = match client.invoke(methods::OperatorServerHealth, &request) {
         Ok(reply) => reply,
         Err(error) => {
             if !context.json && matches!(error, crate::client::Error::Answered { .. }) {
@@ -198,7 +199,7 @@ pub(super) fn audit_warnings(client: &Client, request: &GenericRequest) -> Vec<S
 
 /// Returns the conditions of all servers. There are none from Nomad's.
 fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
-    let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);
+    let reply = client.invoke(methods::ServerConditions, request);
     reply.map(|reply| reply.servers).unwrap_or_default()
 }
 

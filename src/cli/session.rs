@@ -11,10 +11,9 @@ use crate::cli::input;
 use crate::cli::output;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure};
-use crate::wire::body::query::{GenericRequest, GenericResponse};
-use crate::wire::body::session::{
-    KEY_BYTES, SessionKey, SessionListReply, SessionOutcomeReply, SessionOutcomeRequest, SessionRequest, SessionStub,
-};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::session::{KEY_BYTES, SessionKey, SessionOutcomeRequest, SessionRequest, SessionStub};
+use crate::wire::methods::{self};
 
 /// Runs a `session` subcommand.
 ///
@@ -25,7 +24,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SessionComma
         SessionCommand::Ls => list(context, out),
         SessionCommand::Close { id } => {
             let request = SessionRequest { id: *id, key: SessionKey::default(), write: context.write() };
-            let reply: GenericResponse = context.client().call("Session.Close", &request)?;
+            let reply = context.client().invoke(methods::SessionClose, &request)?;
             context.done(out, "Closed session", &id.to_string(), reply.meta.index)
         }
         SessionCommand::Outcome { secret_file, id, sequence } => {
@@ -36,8 +35,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SessionComma
 }
 
 fn list(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let reply: SessionListReply =
-        context.client().call("Session.List", &GenericRequest { query: context.fresh_query() })?;
+    let reply = context.client().invoke(methods::SessionList, &GenericRequest { query: context.fresh_query() })?;
     let to_json = |session: &SessionStub| {
         json!({
             "id": session.id, "name": session.name, "server_id": session.server_id,
@@ -69,7 +67,7 @@ fn ttl(session: &SessionStub) -> String {
 
 fn outcome(context: &Context, out: &mut dyn Write, key: SessionKey, id: u64, sequence: u64) -> Result<Exit, Failure> {
     let request = SessionOutcomeRequest { id, key, sequence, query: context.fresh_query() };
-    let reply: SessionOutcomeReply = context.client().call("Session.Outcome", &request)?;
+    let reply = context.client().invoke(methods::SessionOutcome, &request)?;
     let value = json!({ "outcome": reply.outcome, "index": reply.write_index, "error": reply.error });
     let mut rows = vec![("Outcome", output::clean(&reply.outcome))];
     if reply.write_index > 0 {
@@ -91,6 +89,7 @@ fn read_key(text: &str) -> Result<SessionKey, Failure> {
 mod tests {
     use super::*;
     use crate::wire::body::session::SessionListReply;
+    use crate::wire::body::session::SessionOutcomeReply;
     use crate::wire::msgpack::Msg;
 
     #[test]

@@ -20,7 +20,7 @@ use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, RaftStatsResponse, ServerMembersResponse,
 };
 use crate::wire::class::ErrorKind;
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Unary};
 
 /// The statuses of a node whose agent is not heard. Only Nomad has the last.
 const DOWN: [&str; 4] = ["down", "silent", "stopped", "disconnected"];
@@ -88,13 +88,13 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
     let of_nodes =
         NodeListRequest { query: context.query(), list: NodeListFields { fields: None, wants_silence: true } };
     let of_data = DataFillRequest { wants_data: true, query: context.query() };
-    let leader = part(&client, "Status.Leader", &request)?;
-    let stats: Part<DataFillResponse> = part(&client, "Status.RaftStats", &of_data)?;
+    let leader = part(&client, methods::StatusLeader, &request)?;
+    let stats: Part<DataFillResponse> = part(&client, methods::StatusRaftStats, &of_data)?;
     Ok(Overview {
         leader,
-        peers: part(&client, "Status.Peers", &request)?,
-        members: part(&client, "Status.Members", &request)?,
-        regions: part(&client, "Region.List", &request)?,
+        peers: part(&client, methods::StatusPeers, &request)?,
+        members: part(&client, methods::StatusMembers, &request)?,
+        regions: part(&client, methods::RegionList, &request)?,
         data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
         raft: stats.map(|stats| stats.raft),
         warnings: warnings(&client, &request),
@@ -102,12 +102,12 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
             .is_ok_and(|reply| reply.is_unsaved),
         services: service::overview::Overview::fetch(context, &client),
         // This call comes last, because only the last denial is explained.
-        nodes: part::<NodeListResponse>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
+        nodes: part(&client, methods::NodeList, &of_nodes)?.map(|list| count(&list)),
     })
 }
 
-fn part<R: Msg>(client: &Client, method: &str, request: &impl Msg) -> Result<Part<R>, Failure> {
-    match client.call(method, request) {
+fn part<M: Unary>(client: &Client, method: M, request: &M::Request) -> Result<Part<M::Reply>, Failure> {
+    match client.invoke(method, request) {
         Ok(reply) => Ok(Ok(reply)),
         Err(client::Error::Answered { text, .. }) => Ok(Err(text)),
         Err(error) => Err(error.into()),

@@ -9,6 +9,7 @@ use crate::client::error::Error;
 use crate::client::transport::pool::PooledLink;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 /// Number of connections to other processes after which the search for the wanted one ends.
@@ -70,6 +71,6 @@ impl Core {
 fn identify(lease: &mut PooledLink<'_>, deadline: Instant) -> Result<Process, Error> {
     let link = lease.link().ok_or_else(|| Error::NotSent("no connection".to_owned()))?;
     // The numbers of calls begin at 1.
-    let reply = link.call("Holdfast.Health", &GenericRequest::default().to_bytes(), 0, deadline).outcome?;
+    let reply = link.call(methods::HoldfastHealth::NAME, &GenericRequest::default().to_bytes(), 0, deadline).outcome?;
     HealthResponse::from_bytes(&reply).map(|reply| Process::of(&reply)).map_err(|why| Error::Malformed(why.to_string()))
 }

@@ -11,6 +11,7 @@ use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::EventStreamWrapper;
 
@@ -152,7 +153,7 @@ impl Events {
             index: i64::try_from(self.next).unwrap_or(i64::MAX),
             query: self.scope.query(),
         };
-        self.client.stream("Event.Stream", &request)
+        self.client.open_stream(methods::EventStream, &request)
     }
 }
 

@@ -23,10 +23,10 @@ use crate::client::error::{Class, Error};
 use crate::client::scope::{Caller, Scope};
 use crate::client::vars::{Demands, Variables, Written};
 use crate::wire::body::var::{
-    Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
-    VariablesRenewLockRequest, VariablesRenewLockResponse,
+    Variable, VariableLock, VariablesApplyRequest, VariablesReadRequest, VariablesRenewLockRequest,
 };
 use crate::wire::class::split_status;
+use crate::wire::methods;
 
 /// Number of renewals per TTL.
 pub(crate) const RENEWALS_A_TTL: u32 = 3;
@@ -234,7 +234,7 @@ impl Claim {
     fn try_acquire(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
         // Nomad servers ignore `keep_items` and replace the items with those of the request, so send the current ones.
         let read = VariablesReadRequest { path: self.path.clone(), query: self.scope.fresh() };
-        let there: VariablesReadResponse = caller.call("Variables.Read", &read)?;
+        let there = caller.invoke(methods::VariablesRead, &read)?;
         let items = there.data.and_then(|var| var.items).unwrap_or_default();
         let lock = VariableLock {
             id: self.id.clone(),
@@ -252,7 +252,7 @@ impl Claim {
             ..VariablesApplyRequest::default()
         };
         let limit = caller.client().settings().timeout.saturating_add(wait);
-        let reply: VariablesApplyResponse = caller.call_within("Variables.Apply", &request, limit)?;
+        let reply = caller.invoke_within(methods::VariablesApply, &request, limit)?;
         Ok((reply.result == "ok").then_some(reply.fence))
     }
 
@@ -264,7 +264,7 @@ impl Claim {
         let (path, lock_id) = (self.path.clone(), self.id.clone());
         let request = VariablesRenewLockRequest { path, lock_id, write: self.scope.write() };
         let limit = (self.options.ttl / RENEWALS_A_TTL).min(client.settings().timeout);
-        client.call_within::<_, VariablesRenewLockResponse>("Variables.RenewLock", &request, limit).map(|_| ())
+        client.invoke_within(methods::VariablesRenewLock, &request, limit).map(|_| ())
     }
 
     /// Releases the lock. Returns false if another client holds it.
@@ -278,7 +278,7 @@ impl Claim {
             write: self.scope.write(),
             ..VariablesApplyRequest::default()
         };
-        let reply: VariablesApplyResponse = client.call_within("Variables.Apply", &request, limit)?;
+        let reply = client.invoke_within(methods::VariablesApply, &request, limit)?;
         Ok(reply.result == "ok")
     }
 

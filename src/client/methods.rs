@@ -1,12 +1,22 @@
-//! The client's view of the method table: the calls that may be retried, and those that a session may stamp.
+//! The methods whose requests and replies are in [`wire::body`](crate::wire::body).
+//!
+//! ```no_run
+//! use holdfast::client::{Client, Settings, methods};
+//! use holdfast::wire::body::query::GenericRequest;
+//!
+//! let client = Client::new(Settings::new("10.0.0.1:4647"));
+//! let members = client.invoke(methods::StatusMembers, &GenericRequest::default())?.members;
+//! # Ok::<(), holdfast::client::Error>(())
+//! ```
+//!
+//! A [`Session`](super::Session) has the same call through [`Caller`](super::Caller).
 
-pub(super) use crate::wire::methods::{is_read, takes_stamp};
+pub use crate::wire::methods::*;
 
 #[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
     use crate::api::{self, Access};
-    use crate::wire::methods::METHODS;
 
     #[test]
     fn client_and_server_method_tables_agree() {

@@ -40,7 +40,7 @@ mod happened;
 pub(crate) mod interactive;
 mod keepalive;
 pub(crate) mod lock;
-mod methods;
+pub mod methods;
 pub(crate) mod pauses;
 mod retry;
 mod scope;
@@ -72,6 +72,7 @@ pub use crate::client::transport::pool::PoolLimits;
 pub use crate::client::vars::{Demands, Nodes, Variables, Written};
 pub use crate::client::watch::Watch;
 use crate::wire::first_byte::FirstByte;
+use crate::wire::methods::{RpcMethod, Streamed, Unary};
 use crate::wire::msgpack::Msg;
 
 #[cfg(feature = "server")]
@@ -226,7 +227,31 @@ impl Client {
         self.core.counters.read()
     }
 
-    /// Calls `method` with `request` and waits for the reply, up to the time limit in the settings.
+    /// Calls one of the [`methods`], and waits for the reply up to the time limit in the settings.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Client::call`].
+    pub fn invoke<M: Unary>(&self, _: M, request: &M::Request) -> Result<M::Reply, Error> {
+        self.call(M::NAME, request)
+    }
+
+    /// Like [`Client::invoke`], but with its own time limit, which blocking queries need.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Client::call`].
+    pub fn invoke_within<M: Unary>(&self, _: M, request: &M::Request, limit: Duration) -> Result<M::Reply, Error> {
+        self.call_within(M::NAME, request, limit)
+    }
+
+    /// Like [`Client::stream`], for one of the [`methods`].
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Client::stream`].
+    pub fn open_stream<M: RpcMethod<Reply = Streamed>>(&self, _: M, argument: &M::Request) -> Result<Stream, Error> {
+        self.stream(M::NAME, argument)
+    }
+
+    /// Calls a method by its name, and waits for the reply up to the time limit in the settings.
     ///
     /// # Errors
     /// Returns an [`Error`] whose class says what the failure means. A write that may have been carried out fails with

@@ -21,7 +21,7 @@ use crate::client::error::{Class, Error};
 use crate::client::pauses::Pauses;
 use crate::wire::class::client::says_first_hop_has_no_leader;
 use crate::wire::class::{ErrorKind, NO_LEADER};
-use crate::wire::methods::renews_lock;
+use crate::wire::methods::{self, RpcMethod, renews_lock};
 use crate::wire::msgpack::Msg;
 
 /// Number of connections that a call is tried on (R3.11). The last is newly dialled.
@@ -138,7 +138,7 @@ impl RetryState<'_> {
         if left >= HELD_MAX && self.leaderless == 0 {
             return Ok(());
         }
-        match self.attempt("Status.Leader", &interactive.leader_query, now + left / 2) {
+        match self.attempt(methods::StatusLeader::NAME, &interactive.leader_query, now + left / 2) {
             Ok(reply) => {
                 self.at = core.preferred.load(Ordering::Relaxed);
                 let is_leaderless = String::from_bytes(&reply).is_ok_and(|leader| leader.is_empty());

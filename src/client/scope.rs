@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::client::error::Error;
 use crate::client::{Client, Session};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::methods::Unary;
 use crate::wire::msgpack::Msg;
 
 /// Page size for listings.
@@ -85,6 +86,22 @@ pub trait Caller: Clone + Send + Sync + 'static {
     /// Returns an [`Error`] whose class says what the failure means.
     fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
         self.call_within(method, request, self.client().settings().timeout)
+    }
+
+    /// Like [`Caller::call`], for one of the [`methods`](super::methods).
+    ///
+    /// # Errors
+    /// Returns an [`Error`] whose class says what the failure means.
+    fn invoke<M: Unary>(&self, _: M, request: &M::Request) -> Result<M::Reply, Error> {
+        self.call(M::NAME, request)
+    }
+
+    /// Like [`Caller::call_within`], for one of the [`methods`](super::methods).
+    ///
+    /// # Errors
+    /// Returns an [`Error`] whose class says what the failure means.
+    fn invoke_within<M: Unary>(&self, _: M, request: &M::Request, limit: Duration) -> Result<M::Reply, Error> {
+        self.call_within(M::NAME, request, limit)
     }
 }
 

@@ -5,9 +5,9 @@ use crate::client::scope::{Caller, Scope, all_pages};
 use crate::client::watch::Watch;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::service::{
-    ServiceByNameRequest, ServiceByNameResponse, ServiceInstance, ServiceInstancesRequest, ServiceInstancesResponse,
-    ServiceRegistration, ServiceSummariesResponse, ServiceSummary,
+    ServiceByNameRequest, ServiceInstance, ServiceInstancesRequest, ServiceRegistration, ServiceSummary,
 };
+use crate::wire::methods;
 
 /// The services of one namespace, accessed through a client or a session.
 ///
@@ -47,8 +47,7 @@ impl<C: Caller> Services<C> {
     /// Returns the same errors as [`Caller::call`], and an error if the server returns the same page repeatedly.
     pub fn list(&self, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
         all_pages(&QueryOptions { prefix: prefix.to_owned(), ..self.scope.query() }, |query| {
-            let reply: ServiceSummariesResponse =
-                self.caller.call("Holdfast.ServiceSummaries", &GenericRequest { query })?;
+            let reply = self.caller.invoke(methods::ServiceSummaries, &GenericRequest { query })?;
             Ok((reply.services, reply.meta.next_token))
         })
     }
@@ -60,7 +59,7 @@ impl<C: Caller> Services<C> {
     pub fn instances(&self, name: &str) -> Result<Vec<ServiceRegistration>, Error> {
         all_pages(&self.scope.query(), |query| {
             let request = ServiceByNameRequest { service_name: name.to_owned(), choose: String::new(), query };
-            let reply: ServiceByNameResponse = self.caller.call("ServiceRegistration.GetService", &request)?;
+            let reply = self.caller.invoke(methods::ServiceGetService, &request)?;
             Ok((reply.services, reply.meta.next_token))
         })
     }
@@ -78,7 +77,7 @@ impl<C: Caller> Services<C> {
     pub(crate) fn select(&self, name: &str, node: &str, query: &QueryOptions) -> Result<Vec<ServiceInstance>, Error> {
         all_pages(query, |query| {
             let request = ServiceInstancesRequest { service_name: name.to_owned(), node_id: node.to_owned(), query };
-            let reply: ServiceInstancesResponse = self.caller.call("Holdfast.ServiceInstances", &request)?;
+            let reply = self.caller.invoke(methods::ServiceInstances, &request)?;
             Ok((reply.instances, reply.meta.next_token))
         })
     }
@@ -92,7 +91,7 @@ impl<C: Caller> Services<C> {
         let (caller, name) = (self.caller.clone(), name.to_owned());
         let watch = Watch::new(self.scope.query(), self.caller.client(), move |query, limit| {
             let request = ServiceByNameRequest { service_name: name.clone(), choose: String::new(), query };
-            let reply: ServiceByNameResponse = caller.call_within("ServiceRegistration.GetService", &request, limit)?;
+            let reply = caller.invoke_within(methods::ServiceGetService, &request, limit)?;
             Ok((reply.services, reply.meta.index))
         });
         watch.following_resets()

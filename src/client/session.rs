@@ -19,6 +19,7 @@ use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::session::{
     SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply, SessionRequest,
 };
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 /// Time limit for closing the session when its last handle is dropped.
@@ -223,7 +224,8 @@ impl Session {
         let client = &self.core.client;
         let deadline = Instant::now() + client.core.settings.timeout;
         let body = request.to_bytes();
-        let reply = client.core.perform("Session.Outcome", CallKind::Read, deadline, &mut || Some(body.clone()));
+        let reply =
+            client.core.perform(methods::SessionOutcome::NAME, CallKind::Read, deadline, &mut || Some(body.clone()));
         let reply = match reply {
             Ok(reply) => {
                 SessionOutcomeReply::from_bytes(&reply).map_err(|error| Error::Malformed(error.to_string()))?
@@ -335,7 +337,7 @@ impl SessionCore {
             ..SessionOpenRequest::default()
         };
         // If a reply is lost, the retry opens a second session and the first expires after its TTL.
-        let reply = self.repeat("Session.Open", &request.to_bytes(), deadline)?;
+        let reply = self.repeat(methods::SessionOpen::NAME, &request.to_bytes(), deadline)?;
         let reply = SessionReply::from_bytes(&reply).map_err(|error| Error::Malformed(error.to_string()))?;
         let ttl = u64::try_from(reply.ttl).ok().filter(|ttl| *ttl > 0).map_or(FALLBACK_TTL, Duration::from_nanos);
         *self.times() = Times { ttl, renewed: sent };
@@ -362,7 +364,11 @@ impl SessionCore {
             if closes {
                 sequences.end(id);
             }
-            (id, sequences.key(id).unwrap_or_default(), if closes { "Session.Close" } else { "Session.KeepAlive" })
+            (
+                id,
+                sequences.key(id).unwrap_or_default(),
+                if closes { methods::SessionClose::NAME } else { methods::SessionKeepAlive::NAME },
+            )
         };
         let limit = limit.min(self.client.core.settings.timeout);
         match self.request(method, id, key, sent + limit) {
@@ -392,7 +398,7 @@ impl SessionCore {
             sequences.end(id);
             (id, key)
         };
-        match self.request("Session.Close", id, key, Instant::now() + limit) {
+        match self.request(methods::SessionClose::NAME, id, key, Instant::now() + limit) {
             Err(error) if error.class() != Class::SessionExpired => Err(error),
             _ => Ok(()),
         }

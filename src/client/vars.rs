@@ -6,12 +6,10 @@ use crate::client::body::Node;
 use crate::client::error::{Class, Error};
 use crate::client::scope::{Caller, Scope, all_pages};
 use crate::client::watch::Watch;
-use crate::wire::body::node_call::{NodeListItem, NodeListResponse, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::node_call::{NodeListItem, NodeListRequest, NodeSpecificRequest};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::{
-    Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesListResponse,
-    VariablesReadRequest, VariablesReadResponse,
-};
+use crate::wire::body::var::{Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesReadRequest};
+use crate::wire::methods;
 use crate::wire::msgpack::Msg;
 
 /// The result of a write that the servers answered. A conflict is not an `Err`: match on the variants, or call
@@ -96,7 +94,7 @@ impl<C: Caller> Variables<C> {
     /// Returns the same errors as [`Caller::call`].
     pub fn get(&self, path: &str) -> Result<Option<Variable>, Error> {
         let request = VariablesReadRequest { path: path.to_owned(), query: self.scope.fresh() };
-        let reply: VariablesReadResponse = self.caller.call("Variables.Read", &request)?;
+        let reply = self.caller.invoke(methods::VariablesRead, &request)?;
         Ok(reply.data)
     }
 
@@ -106,7 +104,7 @@ impl<C: Caller> Variables<C> {
     /// Returns the same errors as [`Caller::call`], and an error if the server returns the same page repeatedly.
     pub fn list(&self, prefix: &str) -> Result<Vec<VariableMetadata>, Error> {
         all_pages(&QueryOptions { prefix: prefix.to_owned(), ..self.scope.fresh() }, |query| {
-            let reply: VariablesListResponse = self.caller.call("Variables.List", &GenericRequest { query })?;
+            let reply = self.caller.invoke(methods::VariablesList, &GenericRequest { query })?;
             Ok((reply.data, reply.meta.next_token))
         })
     }
@@ -160,7 +158,7 @@ impl<C: Caller> Variables<C> {
         let (caller, path) = (self.caller.clone(), path.to_owned());
         Watch::new(self.scope.query(), self.caller.client(), move |query, limit| {
             let request = VariablesReadRequest { path: path.clone(), query };
-            let reply: VariablesReadResponse = caller.call_within("Variables.Read", &request, limit)?;
+            let reply = caller.invoke_within(methods::VariablesRead, &request, limit)?;
             Ok((reply.data, reply.meta.index))
         })
     }
@@ -171,8 +169,7 @@ impl<C: Caller> Variables<C> {
         let caller = self.caller.clone();
         let query = QueryOptions { prefix: prefix.to_owned(), ..self.scope.query() };
         Watch::new(query, self.caller.client(), move |query, limit| {
-            let reply: VariablesListResponse =
-                caller.call_within("Variables.List", &GenericRequest { query }, limit)?;
+            let reply = caller.invoke_within(methods::VariablesList, &GenericRequest { query }, limit)?;
             Ok((reply.data, reply.meta.index))
         })
     }
@@ -194,7 +191,7 @@ impl<C: Caller> Variables<C> {
             write: self.scope.write(),
             ..VariablesApplyRequest::default()
         };
-        let reply: VariablesApplyResponse = self.caller.call("Variables.Apply", &request)?;
+        let reply = self.caller.invoke(methods::VariablesApply, &request)?;
         Ok(match reply.result.as_str() {
             "ok" => Written::Done(reply.meta.index),
             _ => Written::Conflict(reply.conflict),
@@ -220,7 +217,9 @@ impl<C: Caller> Nodes<C> {
     /// # Errors
     /// Returns the same errors as [`Caller::call`].
     pub fn list(&self) -> Result<Vec<NodeListItem>, Error> {
-        let reply: NodeListResponse = self.caller.call("Node.List", &GenericRequest { query: self.scope.query() })?;
+        let reply = self
+            .caller
+            .invoke(methods::NodeList, &NodeListRequest { query: self.scope.query(), ..Default::default() })?;
         Ok(reply.nodes)
     }
 
@@ -231,7 +230,7 @@ impl<C: Caller> Nodes<C> {
     pub fn read(&self, id: &str) -> Result<Option<Node>, Error> {
         let (node_id, query) = (id.to_owned(), self.scope.query());
         let request = NodeSpecificRequest { node_id, secret_id: String::new(), query };
-        let reply: SingleNodeResponse = self.caller.call("Node.GetNode", &request)?;
+        let reply = self.caller.invoke(methods::NodeGetNode, &request)?;
         if reply.node.is_nil() {
             return Ok(None);
         }
@@ -242,7 +241,8 @@ impl<C: Caller> Nodes<C> {
     pub fn watch(&self) -> Watch<Vec<NodeListItem>> {
         let caller = self.caller.clone();
         Watch::new(self.scope.query(), self.caller.client(), move |query, limit| {
-            let reply: NodeListResponse = caller.call_within("Node.List", &GenericRequest { query }, limit)?;
+            let reply =
+                caller.invoke_within(methods::NodeList, &NodeListRequest { query, ..Default::default() }, limit)?;
             Ok((reply.nodes, reply.meta.index))
         })
     }

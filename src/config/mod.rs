@@ -6,7 +6,7 @@
 //! # Adding a key
 //!
 //! 1. Add a row to [`keys::KEYS`].
-//! 2. In this file, add a field to [`Config`], read it in `assemble` and show it in `Config::holdfast_json`.
+//! 2. In this file, add a field to [`Config`] and read it in `assemble`. Show it in `holdfast_json` in `json.rs`.
 //! 3. If the server state machine uses it, add a field to the server's `Settings` and to `Settings::from_config`. A
 //!    handler sees settings only through `ServerInfo` or its `Quotas`.
 //! 4. Document it in `man/holdfastd.toml.5` and `packaging/holdfastd.toml`.

@@ -18,6 +18,8 @@ use crate::conn::Refusal;
 use crate::conn::liveness::DeadReason;
 use crate::conn::table::Table;
 use crate::wire::class::Class;
+use crate::wire::methods::RpcMethod;
+use crate::wire::msgpack::Msg;
 
 use super::checks::Checks;
 use super::deadline::Deadline;
@@ -47,6 +49,11 @@ impl OutboundRequest {
     /// A plain call.
     pub(crate) fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
         OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None, is_for_any_cluster: false }
+    }
+
+    /// A plain call of a declared method.
+    pub(crate) fn of<M: RpcMethod>(_: M, request: &M::Request) -> OutboundRequest {
+        OutboundRequest::call(M::NAME, request.to_shared())
     }
 }
 

@@ -16,7 +16,7 @@ use crate::server::io::ClusterFile;
 use crate::server::tables::parked::{Parked, Query};
 use crate::state::State;
 use crate::state::watch::{Touched, WatchKey};
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::catalog::{CatalogRequest, CatalogResponse, view};
 use crate::wire::msgpack::Msg;
 
 /// Number of nodes and of services that get watchers of their own.
@@ -42,7 +42,7 @@ struct Watchers {
 
 fn query(request: &CatalogRequest) -> Option<Query> {
     let caller = Arc::new(Caller::at(([127, 0, 0, 1], 0).into()));
-    Some(Query { method: api::method(CATALOG).ok()?, body: request.to_sparse(), base: 0, caller })
+    Some(Query { method: api::method("Holdfast.Catalog").ok()?, body: request.to_sparse(), base: 0, caller })
 }
 
 /// Returns the index and the JSON of an answer, or else the wait.

@@ -6,11 +6,6 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
-/// The two methods that a caller without a certificate may call.
-pub(crate) const ENROL: &str = "Holdfast.Enrol";
-pub(crate) const RENEW: &str = "Holdfast.EnrolmentRenew";
-/// The method by which a machine ends its own enrolment, and the subject of the proof that it needs.
-pub(crate) const LEAVE: &str = "Holdfast.EnrolmentLeave";
 /// The status of a refusal that may end by itself, so that `holdfast join` tries again.
 pub(crate) const TOO_EARLY: u16 = 425;
 /// The remedy for servers that lack the key of the key ring that encrypts the CA's key.

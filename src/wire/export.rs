@@ -6,9 +6,6 @@ use std::collections::BTreeMap;
 use crate::wire::msgpack::Raw;
 use crate::wire_structs;
 
-pub(crate) const KV_EXPORT: &str = "Holdfast.KVExport";
-pub(crate) const VARIABLES_EXPORT: &str = "Holdfast.VariablesExport";
-
 wire_structs! {
     /// A variable that the caller may list.
     pub struct ExportedVariable {

@@ -2,6 +2,7 @@
 //!
 //! This layer depends on neither the configuration nor any state machine.
 
+pub(crate) mod access;
 #[cfg(feature = "core")]
 pub(crate) mod archive;
 pub mod body;

@@ -9,9 +9,9 @@ use crate::base::secret::Token;
 use crate::base::service::{CheckKind, CheckStatus};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::catalog::{CatalogRequest, CatalogResponse, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::AGENT_SERVICE;
+use crate::wire::methods::{self, RpcMethod};
 
 use super::Checks;
 use super::access::Question;
@@ -53,7 +53,7 @@ impl Checks {
         let Some(due) = self.alias_due().filter(|at| *at <= step.now) else { return };
         let call = |method, body| Action::Call { channel: Channel::Alias, method, body, limit: REPLY_LIMIT };
         if let Some(verdict) = self.oldest_verdict().filter(|it| it.ask_at == due) {
-            step.actions.push(call(AGENT_SERVICE, verdict.question.to_request(region)));
+            step.actions.push(call(methods::AgentService::NAME, verdict.question.to_request(region)));
             self.round.in_flight = Some(Asked::Permission(verdict.question.clone()));
             return;
         }
@@ -70,7 +70,7 @@ impl Checks {
         let view = view::ALIAS.to_owned();
         let body = CatalogRequest { view, name, instance, query, ..CatalogRequest::default() }.to_sparse();
         self.round.in_flight = kind.map(Asked::Status);
-        step.actions.push(call(CATALOG, body));
+        step.actions.push(call(methods::HoldfastCatalog::NAME, body));
     }
 
     /// Handles the servers' answer. An alias keeps its status while they give none. Returns whether to publish.

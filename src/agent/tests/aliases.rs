@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::agent::io::Registrations;
-use crate::wire::body::registration::{AGENT_SERVICE, RegisteredCheck, Registration, ServiceRights};
+use crate::wire::body::registration::{RegisteredCheck, Registration, ServiceRights};
 
 /// Starts an agent with so many instances, each of which has an alias of the next. The last one passes.
 fn chain(length: usize, has_verdicts: bool) -> Rig {
@@ -21,7 +21,7 @@ fn chain(length: usize, has_verdicts: bool) -> Rig {
 #[test]
 fn no_alias_of_the_longest_chain_fails_at_a_start() {
     let mut rig = chain(crate::base::service::SERVICES_PER_NODE_MAX - 1, true);
-    rig.answers.extend([(AGENT_SERVICE, None), (crate::wire::body::node_agent::PUBLISH_PART, None)]);
+    rig.answers.extend([("Holdfast.AgentService", None), ("Holdfast.ServicePublishPart", None)]);
     rig.run(seconds(1));
     assert!(rig.agent.instances().iter().all(|it| !it.is_failing()));
     assert_eq!(rig.log.iter().find(|line| line.contains("check fails")), None);
@@ -31,7 +31,7 @@ fn no_alias_of_the_longest_chain_fails_at_a_start() {
 fn a_publication_waits_briefly_for_the_verdict_on_a_new_alias() {
     for is_answered in [true, false] {
         let mut rig = chain(2, false);
-        rig.answers.insert(AGENT_SERVICE, None);
+        rig.answers.insert("Holdfast.AgentService", None);
         rig.run(Duration::from_millis(500));
         assert_eq!((rig.registrations().len(), rig.published().len()), (1, 0));
         if is_answered {

@@ -13,7 +13,7 @@ fn check(name: &str, url: &str) -> CheckDefinition {
 
 impl Rig {
     fn last_checks(&self) -> PublishedChecks {
-        self.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().checks.unwrap()
+        self.sent::<ServicePublishRequest>("Holdfast.ServicePublish").pop().unwrap().checks.unwrap()
     }
 }
 
@@ -46,7 +46,7 @@ fn older_servers_get_the_sum_of_the_instances_and_the_nodes_checks() {
 #[test]
 fn checks_are_published_again_until_the_servers_store_them() {
     let mut rig = Rig::new(setup());
-    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse::default().to_bytes())));
+    rig.answers.insert("Holdfast.ServicePublish", Some(Ok(ServicePublishResponse::default().to_bytes())));
     rig.run(seconds(200));
     rig.calls.clear();
     rig.recover();

@@ -18,10 +18,10 @@ fn a_lost_node_is_registered_again_with_its_secret_and_its_services() {
 fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     let mut rig = Rig::new(setup());
     rig.probe = None;
-    rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
+    rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), ("Holdfast.ServicePublish", None)]);
     rig.run(seconds(5));
     assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
-    assert_eq!(rig.sent::<ServicePublishRequest>(PUBLISH)[0].stale, [0]);
+    assert_eq!(rig.sent::<ServicePublishRequest>("Holdfast.ServicePublish")[0].stale, [0]);
     rig.answer(Channel::Services, Ok(ServicePublishResponse::default().to_bytes()));
     rig.run(Duration::ZERO);
     assert_eq!(rig.heartbeats().len(), 1);

@@ -7,7 +7,6 @@ use crate::api::{self, Caller, Ctx};
 use crate::base::id::{Index, Term};
 use crate::base::service::{CheckDefinition, CheckKind, SERVICES_PER_NODE_MAX};
 use crate::state::State;
-use crate::wire::body::node_agent::PUBLISH_PART;
 use crate::wire::entry::{Command, Entry};
 
 /// A server that answers publications.
@@ -94,7 +93,10 @@ impl Rig {
     fn publish(&mut self) -> Vec<usize> {
         self.calls.clear();
         self.run(Duration::from_millis(500));
-        let sent = self.calls.iter().filter(|(method, _)| [PUBLISH, PUBLISH_PART].contains(method));
+        let sent = self
+            .calls
+            .iter()
+            .filter(|(method, _)| ["Holdfast.ServicePublish", "Holdfast.ServicePublishPart"].contains(method));
         let sent = sent.map(|(_, body)| ServicePublishRequest::from_bytes(body).unwrap());
         sent.map(|one| one.services.len() + one.registered.len()).collect()
     }

@@ -16,18 +16,19 @@ use crate::base::id::Index;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::watch::WatchKey;
-use crate::wire::body::acl::{
-    AclBootstrapRequest, AclToken, AuthenticatedIdentity, IntroductionTokenRequest, IntroductionTokenResponse,
-    WhoAmIResponse,
-};
+use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, IntroductionTokenResponse, WhoAmIResponse};
 use crate::wire::body::node::{go_time, go_zero_time};
-use crate::wire::body::query::{GenericRequest, QueryMeta};
+use crate::wire::body::query::QueryMeta;
 use crate::wire::entry::Command;
-use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
+use crate::wire::methods::{
+    AclBootstrap, AclCreateClientIntroductionToken, AclGetClaimPolicies, AclListAuthMethods, AclListBindingRules,
+    AclWhoAmI, RpcMethod,
+};
+use crate::wire::msgpack::{Bytes, Encoder, Raw};
 use crate::wire_structs;
 
 use self::tokens::with_secret;
-use super::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
+use super::answer::{Call, DENIED, HandlerError, HandlerResult, blocking, body, coded, query_meta};
 use super::auth::access::{ANONYMOUS, Authorization, DISABLED_ACCESSOR, Identity, access, access_with_reason};
 use super::auth::identity::{UnregisteredNode, active_signer};
 use super::auth::secrets::secret_uuid;
@@ -46,14 +47,14 @@ pub(super) fn enabled(ctx: &Ctx) -> Result<(), HandlerError> {
 }
 
 /// Checks that ACLs are on, then decodes the arguments and authenticates the caller.
-pub(super) fn begin<T: Msg>(
-    request: &Request<'_>,
+pub(super) fn begin<M: RpcMethod>(
+    request: &Call<'_, M>,
     state: &State,
     ctx: &Ctx,
-    auth_token: fn(&T) -> &str,
-) -> Result<(T, Authorization), HandlerError> {
+    auth_token: fn(&M::Request) -> &str,
+) -> Result<(M::Request, Authorization), HandlerError> {
     enabled(ctx)?;
-    let args: T = arguments(request)?;
+    let args = request.arguments()?;
     let access = access(auth_token(&args), state, ctx)?;
     Ok((args, access))
 }
@@ -64,9 +65,9 @@ fn watch_keys() -> Vec<WatchKey> {
 }
 
 /// ACL.Bootstrap. Succeeds once; a repeat needs the previous bootstrap's index in the data directory's reset file.
-pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(super) fn bootstrap(request: &Call<'_, AclBootstrap>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
-    let args: AclBootstrapRequest = arguments(request)?;
+    let args = request.arguments()?;
     let made = state.acl_bootstrap_index().0;
     // A restore can bring back the index in a used file. It also raises the offset, and so makes that file stale.
     let wanted = made.max(state.raised_offset());
@@ -119,9 +120,8 @@ fn management_token(name: &str, secret_id: String, ctx: &Ctx) -> AclToken {
     }
 }
 
-/// ACL.WhoAmI.
-pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(super) fn who_am_i(request: &Call<'_, AclWhoAmI>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access_with_reason(&args.query.auth_token, state, ctx)?;
     let nobody = |accessor: &str, name: &str| AclToken {
         accessor_id: accessor.to_owned(),
@@ -150,11 +150,11 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handl
             IpAddr::V6(ip) => ip.octets().to_vec(),
         }),
     };
-    Ok(body(&WhoAmIResponse { identity: Some(identity), meta: query_meta(ctx, index) }))
+    Ok(request.reply(&WhoAmIResponse { identity: Some(identity), meta: query_meta(ctx, index) }))
 }
 
 /// ACL.GetClaimPolicies. Always denied: it serves workload identities, which holdfast does not issue.
-pub(super) fn claim_policies(_: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
+pub(super) fn claim_policies(_: &Call<'_, AclGetClaimPolicies>, _: &State, _: &Ctx) -> HandlerResult {
     Err(DENIED)
 }
 
@@ -163,8 +163,12 @@ const INTRODUCTION_SECONDS: i64 = 5 * 60;
 const INTRODUCTION_SECONDS_MAX: i64 = 30 * 60;
 
 /// ACL.CreateClientIntroductionToken. Also works without ACLs, for agents that are configured to present one.
-pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: IntroductionTokenRequest = arguments(request)?;
+pub(super) fn introduce(
+    request: &Call<'_, AclCreateClientIntroductionToken>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.node_write())?;
     let seconds = if args.ttl == 0 { INTRODUCTION_SECONDS } else { args.ttl / 1_000_000_000 };
@@ -175,7 +179,7 @@ pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
     let pool = if args.node_pool.is_empty() { "default" } else { &args.node_pool };
     let newcomer = UnregisteredNode { name: &args.node_name, pool };
     let jwt = signer.introduce(&newcomer, &ctx.server.region, ctx.wall, seconds, ctx.seed);
-    Ok(body(&IntroductionTokenResponse { jwt }))
+    Ok(request.reply(&IntroductionTokenResponse { jwt }))
 }
 
 /// Refuses the unimplemented methods (auth methods, binding rules, logins) with 501, for every caller.
@@ -185,16 +189,16 @@ pub(super) fn not_served(request: &Request<'_>, _: &State, ctx: &Ctx) -> Handler
 }
 
 /// ACL.ListAuthMethods, which callers use before they log in. The list is always empty.
-pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, _) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(super) fn list_auth_methods(request: &Call<'_, AclListAuthMethods>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, _) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     blocking(request, ctx, &args.query, Index(1), watch_keys, |meta| {
         Ok(body(&NoAuthMethods { auth_methods: nothing(), meta }))
     })
 }
 
 /// ACL.ListBindingRules: there are none.
-pub(super) fn list_binding_rules(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(super) fn list_binding_rules(request: &Call<'_, AclListBindingRules>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
     blocking(request, ctx, &args.query, Index(1), watch_keys, |meta| {
         Ok(body(&NoBindingRules { binding_rules: nothing(), meta }))

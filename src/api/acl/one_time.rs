@@ -6,29 +6,27 @@
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::secret::copies::Holder;
-use crate::wire::body::acl::{
-    OneTimeToken, OneTimeTokenExchangeRequest, OneTimeTokenExchangeResponse, OneTimeTokenUpsertResponse,
-};
+use crate::wire::body::acl::{OneTimeToken, OneTimeTokenExchangeResponse, OneTimeTokenUpsertResponse};
 use crate::wire::body::node::go_time;
-use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::WriteMeta;
 use crate::wire::entry::Command;
+use crate::wire::methods::{AclExchangeOneTimeToken, AclExpireOneTimeTokens, AclUpsertOneTimeToken};
 
 use super::tokens::with_secret;
 use super::{begin, enabled};
-use crate::api::answer::{DENIED, HandlerResult, arguments, body};
+use crate::api::Ctx;
+use crate::api::answer::{Call, DENIED, HandlerResult, body};
 use crate::api::auth::access::Identity;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::auth::stored::reveal;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 
 /// Lifetime of a one-time token in nanoseconds.
 const TTL: i64 = 10 * 60 * 1_000_000_000;
 
 /// ACL.UpsertOneTimeToken: for the caller's own token.
-pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn make(request: &Call<'_, AclUpsertOneTimeToken>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (_, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     let Identity::Token(own) = &access.identity else { return Err(DENIED) };
     let accessor_id = own.body.accessor_id.clone();
     let token = OneTimeToken {
@@ -50,9 +48,9 @@ pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State
 }
 
 /// ACL.ExchangeOneTimeToken. The one-time secret is the only credential needed, and the exchange consumes it.
-pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn exchange(request: &Call<'_, AclExchangeOneTimeToken>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
-    let args: OneTimeTokenExchangeRequest = arguments(request)?;
+    let args = request.arguments()?;
     let secret_id = args.one_time_secret_id;
     // The state checks this again when it applies the command, and also checks the one-time token's expiry.
     let known = state.one_time_token_by_secret(&secret_id).and_then(|token| state.token(&token.accessor_id));
@@ -68,8 +66,8 @@ pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &S
 }
 
 /// ACL.ExpireOneTimeTokens: deletes the expired ones. Creating a one-time token does so too.
-pub(in crate::api) fn expire(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn expire(request: &Call<'_, AclExpireOneTimeTokens>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (_, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     Ok(Outcome::Propose { command: Command::OneTimeTokensExpire, finish: Finish::WriteMeta })
 }

@@ -11,21 +11,20 @@ use crate::state::acl::consul;
 use crate::state::acl::rules::Rules;
 use crate::state::weight::Weight;
 use crate::wire::body::acl::{
-    AclPolicy, AclPolicyDeleteRequest, AclPolicyListResponse, AclPolicyListStub, AclPolicySetRequest,
-    AclPolicySetResponse, AclPolicySpecificRequest, AclPolicyUpsertRequest, SingleAclPolicyResponse,
+    AclPolicy, AclPolicyListResponse, AclPolicyListStub, AclPolicySetResponse, SingleAclPolicyResponse,
 };
-use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::Command;
+use crate::wire::methods::{AclDeletePolicies, AclGetPolicies, AclGetPolicy, AclListPolicies, AclUpsertPolicies};
 use crate::wire::msgpack::{Msg, Raw};
 
 use super::{begin, watch_keys};
-use crate::api::answer::{HandlerResult, blocking, body, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, blocking, coded};
 use crate::api::auth::access::{ANONYMOUS, Authorization, Identity};
 use crate::api::list::page;
 use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
-use crate::api::{Ctx, Request};
 
 /// The longest name of policies, roles and namespaces, bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -46,9 +45,8 @@ pub(in crate::api) fn description_error(text: &str) -> Option<String> {
     (text.len() > MAX_DESCRIPTION_BYTES).then(|| format!("description longer than {MAX_DESCRIPTION_BYTES}"))
 }
 
-/// ACL.UpsertPolicies.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclPolicyUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn upsert(request: &Call<'_, AclUpsertPolicies>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.policies.is_empty() {
         return Err(coded(400, NONE_GIVEN));
@@ -102,8 +100,8 @@ fn job_faults(job: &Raw) -> Vec<String> {
 }
 
 /// ACL.DeletePolicies. Policies that do not exist are ignored.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclPolicyDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn delete(request: &Call<'_, AclDeletePolicies>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.names.is_empty() {
         return Err(coded(400, NONE_GIVEN));
@@ -129,8 +127,8 @@ impl<'a> ReadablePolicies<'a> {
 }
 
 /// ACL.ListPolicies: the caller's own, or all for management.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn list(request: &Call<'_, AclListPolicies>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(!matches!(access.identity, Identity::Node(_)))?;
     let held = ReadablePolicies::by(&access, state);
     let filter = page::filter(&args.query, ctx)?;
@@ -140,7 +138,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let (policies, next) = page::by_key(&args.query, filter.as_ref(), rows, |policy| &policy.name, is_visible)?;
         meta.next_token = next;
         check_list(policies.iter().map(|row| row.description.len() + row.job_acl.0.len()), state, ctx)?;
-        Ok(body(&AclPolicyListResponse { policies: policies.into_iter().map(stub).collect(), meta }))
+        Ok(request.reply(&AclPolicyListResponse { policies: policies.into_iter().map(stub).collect(), meta }))
     })
 }
 
@@ -156,21 +154,21 @@ fn stub(policy: &AclPolicy) -> AclPolicyListStub {
 }
 
 /// ACL.GetPolicy. Every caller may read the policy `anonymous`.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclPolicySpecificRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn get(request: &Call<'_, AclGetPolicy>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(args.name == ANONYMOUS || ReadablePolicies::by(&access, state).has(&args.name))?;
     let policy = state.policy(&args.name);
     let index = policy.map_or(state.policies_index(), |policy| Index(policy.body.modify_index));
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let policy = policy
             .map(|policy| AclPolicy { rules_json: policy.rules.to_rules_json(), ..AclPolicy::clone(&policy.body) });
-        Ok(body(&SingleAclPolicyResponse { policy, meta }))
+        Ok(request.reply(&SingleAclPolicyResponse { policy, meta }))
     })
 }
 
 /// ACL.GetPolicies, which agents resolve their callers' tokens with.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclPolicySetRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn get_set(request: &Call<'_, AclGetPolicies>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(!matches!(access.identity, Identity::Node(_)))?;
     let held = ReadablePolicies::by(&access, state);
     access.require(args.names.iter().all(|name| held.has(name)))?;
@@ -178,6 +176,6 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
         let policies = args.names.iter().filter_map(|name| state.policy(name));
         check_list(policies.clone().map(|row| row.weight()), state, ctx)?;
         let policies = policies.map(|policy| (policy.body.name.clone(), policy.body.clone())).collect();
-        Ok(body(&AclPolicySetResponse { policies, meta }))
+        Ok(request.reply(&AclPolicySetResponse { policies, meta }))
     })
 }

@@ -9,16 +9,18 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::weight::Weight;
 use crate::wire::body::acl::{
-    AclPolicyLink, AclRole, AclRoleByIdRequest, AclRoleByNameRequest, AclRoleDeleteRequest, AclRoleListResponse,
-    AclRoleListStub, AclRoleUpsertRequest, AclRoleUpsertResponse, AclRolesByIdRequest, AclRolesByIdResponse,
+    AclPolicyLink, AclRole, AclRoleListResponse, AclRoleListStub, AclRoleUpsertResponse, AclRolesByIdResponse,
     SingleAclRoleResponse,
 };
-use crate::wire::body::query::{GenericRequest, QueryOptions, WriteMeta};
+use crate::wire::body::query::{QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
+use crate::wire::methods::{
+    AclDeleteRolesById, AclGetRoleById, AclGetRoleByName, AclGetRolesById, AclListRoles, AclUpsertRoles,
+};
 
 use super::policies::{description_error, is_name};
 use super::{begin, watch_keys};
-use crate::api::answer::{HandlerError, HandlerResult, blocking, body, coded};
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, body, coded};
 use crate::api::auth::access::Authorization;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::list::page;
@@ -34,8 +36,8 @@ pub(super) const MAX_POLICIES: usize = 1024;
 const NONE_GIVEN: &str = "must specify as least one role";
 
 /// ACL.UpsertRoles. A role without an ID is created; one with an ID is replaced.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclRoleUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn upsert(request: &Call<'_, AclUpsertRoles>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.roles.is_empty() {
         return Err(coded(400, NONE_GIVEN));
@@ -102,9 +104,8 @@ pub(in crate::api) fn finish_upsert(ids: &[String], index: Index, state: &State)
     Ok(body(&AclRoleUpsertResponse { roles, meta: WriteMeta { index: index.0 } }))
 }
 
-/// ACL.DeleteRolesByID.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclRoleDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn delete(request: &Call<'_, AclDeleteRolesById>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.ids.is_empty() {
         return Err(coded(400, NONE_GIVEN));
@@ -120,8 +121,8 @@ fn may_read(access: &Authorization, role_id: &str) -> bool {
 }
 
 /// ACL.ListRoles: the caller's own, or all for management.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn list(request: &Call<'_, AclListRoles>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.roles_index().max(access.changed_at(state)), watch_keys, |mut meta| {
         let rows = state.roles_in(&page::span(&args.query)).map(|role| &**role);
@@ -129,7 +130,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let (roles, next) = page::by_key(&args.query, filter.as_ref(), rows, |role| &role.id, is_visible)?;
         meta.next_token = next;
         check_list(roles.iter().map(|row| row.weight()), state, ctx)?;
-        Ok(body(&AclRoleListResponse { roles: roles.into_iter().map(stub).collect(), meta }))
+        Ok(request.reply(&AclRoleListResponse { roles: roles.into_iter().map(stub).collect(), meta }))
     })
 }
 
@@ -145,15 +146,13 @@ fn stub(role: &AclRole) -> AclRoleListStub {
     }
 }
 
-/// ACL.GetRoleByID.
-pub(in crate::api) fn get_by_id(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclRoleByIdRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn get_by_id(request: &Call<'_, AclGetRoleById>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     get(state.role(&args.id), &args.query, &access, request, state, ctx)
 }
 
-/// ACL.GetRoleByName.
-pub(in crate::api) fn get_by_name(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclRoleByNameRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn get_by_name(request: &Call<'_, AclGetRoleByName>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     get(state.role_by_name(&args.name), &args.query, &access, request, state, ctx)
 }
 
@@ -173,13 +172,13 @@ fn get(
 }
 
 /// ACL.GetRolesByID, which agents resolve their callers' tokens with.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclRolesByIdRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn get_set(request: &Call<'_, AclGetRolesById>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(args.ids.iter().all(|id| may_read(&access, id)))?;
     blocking(request, ctx, &args.query, state.roles_index(), watch_keys, |meta| {
         let roles = args.ids.iter().filter_map(|id| state.role(id));
         check_list(roles.clone().map(|row| row.weight()), state, ctx)?;
         let roles = roles.map(|role| (role.id.clone(), AclRole::clone(role))).collect();
-        Ok(body(&AclRolesByIdResponse { roles, meta }))
+        Ok(request.reply(&AclRolesByIdResponse { roles, meta }))
     })
 }

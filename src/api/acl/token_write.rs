@@ -9,19 +9,20 @@ use std::sync::Arc;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
-use crate::wire::body::acl::{AclRoleLink, AclToken, AclTokenUpsertRequest};
+use crate::wire::body::acl::{AclRoleLink, AclToken};
 use crate::wire::body::node::{go_time, go_time_unix_nanos, go_zero_time};
 use crate::wire::entry::Command;
 use crate::wire::json::go_duration_text;
+use crate::wire::methods::AclUpsertTokens;
 use crate::wire::msgpack::Raw;
 
 use super::begin;
 use super::tokens::NONE_GIVEN;
-use crate::api::answer::{HandlerError, HandlerResult, coded, nanos};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded, nanos};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
-use crate::api::{Ctx, Request};
 
 /// The longest name of a token, bytes.
 const MAX_NAME_BYTES: usize = 256;
@@ -32,9 +33,8 @@ const MAX_LINKS: usize = 1024;
 /// Minimum lifetime of an expiring token, in nanoseconds (Nomad's default, 1 min).
 const MIN_TTL: i64 = 60 * 1_000_000_000;
 
-/// ACL.UpsertTokens.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclTokenUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn upsert(request: &Call<'_, AclUpsertTokens>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     let mut tokens = args.tokens;
     let global = tokens.first().ok_or_else(|| coded(400, NONE_GIVEN))?.global;

@@ -12,16 +12,17 @@ use crate::state::acl::Token;
 use crate::state::secret::copies::Holder;
 use crate::state::weight::Weight;
 use crate::wire::body::acl::{
-    AclRoleLink, AclToken, AclTokenDeleteRequest, AclTokenListRequest, AclTokenListResponse, AclTokenListStub,
-    AclTokenSetRequest, AclTokenSetResponse, AclTokenSpecificRequest, AclTokenUpsertResponse, ResolveAclTokenRequest,
-    SingleAclTokenResponse,
+    AclRoleLink, AclToken, AclTokenListRequest, AclTokenListResponse, AclTokenListStub, AclTokenSetResponse,
+    AclTokenUpsertResponse, SingleAclTokenResponse,
 };
 use crate::wire::body::query::{QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
+use crate::wire::methods::{AclDeleteTokens, AclGetToken, AclGetTokens, AclListTokens, AclResolveToken};
 use crate::wire::msgpack::Msg;
 
 use super::{begin, enabled, watch_keys};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, malformed, query_meta};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, body, coded, malformed, query_meta};
 use crate::api::auth::access::{Identity, access_with_reason};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::stored::reveal;
@@ -29,7 +30,6 @@ use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 
 /// Error for a write that names no token.
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
@@ -69,8 +69,8 @@ pub(in crate::api) fn finish_upsert(accessor_ids: &[String], index: Index, state
 }
 
 /// ACL.DeleteTokens: all or none.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclTokenDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
+pub(in crate::api) fn delete(request: &Call<'_, AclDeleteTokens>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.accessor_ids.is_empty() {
         return Err(coded(400, NONE_GIVEN));
@@ -99,8 +99,8 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// ACL.ListTokens. Sorted by creation, or by accessor if a prefix or only global tokens are requested.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<AclTokenListRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+pub(in crate::api) fn list(request: &Call<'_, AclListTokens>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
     check_prefix(&args.query.prefix)?;
     let filter = page::filter(&args.query, ctx)?;
@@ -108,7 +108,10 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let (tokens, next) = page(state, &args, filter.as_ref())?;
         meta.next_token = next;
         check_list(tokens.iter().map(|row| row.weight()), state, ctx)?;
-        Ok(body(&AclTokenListResponse { tokens: tokens.into_iter().map(|token| stub(token, state)).collect(), meta }))
+        Ok(request.reply(&AclTokenListResponse {
+            tokens: tokens.into_iter().map(|token| stub(token, state)).collect(),
+            meta,
+        }))
     })
 }
 
@@ -178,9 +181,9 @@ fn stub(token: &Token, state: &State) -> AclTokenListStub {
 }
 
 /// ACL.GetToken: one's own, or any for management.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn get(request: &Call<'_, AclGetToken>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
-    let args: AclTokenSpecificRequest = arguments(request)?;
+    let args = request.arguments()?;
     let access = access_with_reason(&args.query.auth_token, state, ctx)?;
     let own = matches!(&access.identity, Identity::Token(token) if token.body.accessor_id == args.accessor_id);
     access.require(access.acl.management || own)?;
@@ -192,33 +195,33 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     let index = token.map_or(state.all_tokens_index(), |token| Index(token.body.modify_index));
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let token = token.map(|token| with_secret(token, &args.query.auth_token, state, ctx)).transpose()?;
-        Ok(body(&SingleAclTokenResponse { token, meta }))
+        Ok(request.reply(&SingleAclTokenResponse { token, meta }))
     })
 }
 
 /// ACL.GetTokens: the named tokens with their secrets, as replication needs them.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn get_set(request: &Call<'_, AclGetTokens>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
-    let args: AclTokenSetRequest = arguments(request)?;
+    let args = request.arguments()?;
     access_with_reason(&args.query.auth_token, state, ctx)?.require_management()?;
     blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |meta| {
         let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
         check_list(tokens.clone().map(|row| row.weight()), state, ctx)?;
         let tokens = tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
         let tokens = tokens.collect::<Result<_, _>>()?;
-        Ok(body(&AclTokenSetResponse { tokens, meta }))
+        Ok(request.reply(&AclTokenSetResponse { tokens, meta }))
     })
 }
 
 /// ACL.ResolveToken, which Nomad 1.1 agents call for their own callers. The secret itself is the credential. An expired
 /// token is reported as not found.
-pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn resolve(request: &Call<'_, AclResolveToken>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
-    let args: ResolveAclTokenRequest = arguments(request)?;
+    let args = request.arguments()?;
     let token = state.token_by_secret(&args.secret_id).filter(|token| !token.is_expired(ctx.wall.unix_nanos()));
     let index = token.map_or(state.all_tokens_index().0, |token| token.body.modify_index).max(1);
     let token = token.map(|token| token_for_reply(token, args.secret_id, state));
-    Ok(body(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
+    Ok(request.reply(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
 }
 
 /// Checks that a text is a UUID prefix, as Nomad's UUID index does.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default, query_meta};
+use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, coded, namespace_or_default, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::secrets::secret_bits;
 use crate::api::memory::check_list;
@@ -15,12 +15,15 @@ use crate::state::weight::Weight;
 use crate::wire::body::acl::AclPolicy;
 use crate::wire::body::query::{GenericRequest, QueryMeta, WriteRequest};
 use crate::wire::enrolment::{
-    AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
-    JoinTokenStub, MachineProfileStub, RESTORE_CA_KEY, RevokeRequest,
+    AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenStub, MachineProfileStub,
+    RESTORE_CA_KEY,
 };
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTerms, JoinTokenRecord};
 use crate::wire::join_token::digest_of;
+use crate::wire::methods::{
+    CaRead, CaRetire, CaRotate, EnrolmentList, EnrolmentRevoke, JoinTokenCreate, JoinTokenList, JoinTokenRevoke,
+};
 
 use super::authority::{new_authority, unsigned_successor};
 use super::{NAME_BYTES_MAX, TTL_MAX, grants, own_authorities, server_addresses, signing_authority};
@@ -51,8 +54,12 @@ pub(super) fn propose(command: Command) -> HandlerResult {
 }
 
 /// Holdfast.JoinTokenCreate. The caller has made the secret, and sends only its digest.
-pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: JoinTokenRequest = arguments(request)?;
+pub(in crate::api) fn create_join_token(
+    request: &Call<'_, JoinTokenCreate>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     managed(&args.write, state, ctx)?;
     if args.digest.len() != DIGEST_DIGITS || !args.digest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     {
@@ -133,8 +140,7 @@ pub(crate) fn agent_policy(
     Ok(AclPolicy { name, description: "Made for a join token".to_owned(), rules, ..AclPolicy::default() })
 }
 
-/// Holdfast.JoinTokenList.
-pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn list_join_tokens(request: &Call<'_, JoinTokenList>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (_, meta) = read(request, state, ctx)?;
     let stub = |token: &JoinTokenRecord| {
         let terms = state.join_terms(token.id()).cloned().unwrap_or_default();
@@ -153,12 +159,15 @@ pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx
             agent_may: grants::in_words([&token.policy], state),
         }
     };
-    Ok(body(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
+    Ok(request.reply(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
 }
 
-/// Holdfast.JoinTokenRevoke.
-pub(in crate::api) fn revoke_join_token(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RevokeRequest = arguments(request)?;
+pub(in crate::api) fn revoke_join_token(
+    request: &Call<'_, JoinTokenRevoke>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     managed(&args.write, state, ctx)?;
     if !state.join_tokens().any(|token| token.id() == args.id) {
         return Err(coded(404, "there is no join token with this ID"));
@@ -172,14 +181,13 @@ pub(super) fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntr
     ctx.servers.iter().find(is_holder).filter(|_| row.role == EnrolledRole::Server)
 }
 
-/// Holdfast.EnrolmentList.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn list(request: &Call<'_, EnrolmentList>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (authorities, meta) = read(request, state, ctx)?;
     let weight = |row: &Enrolment| row.name.len() + state.token(&row.accessor_id).map_or(0, |token| token.weight());
     check_list(state.enrolments().map(weight), state, ctx)?;
     let listed = state.enrolments().filter(|row| !row.is_machine_profile());
     let enrolments = listed.map(|row| stub(row, authorities.generation, state, ctx)).collect();
-    Ok(body(&EnrolmentListResponse { enrolments, meta }))
+    Ok(request.reply(&EnrolmentListResponse { enrolments, meta }))
 }
 
 /// Returns the row of an enrolment in the list. `generation` is that of the present CA.
@@ -222,9 +230,8 @@ fn stub(row: &Enrolment, generation: u64, state: &State, ctx: &Ctx) -> Enrolment
     }
 }
 
-/// Holdfast.EnrolmentRevoke.
-pub(in crate::api) fn revoke(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RevokeRequest = arguments(request)?;
+pub(in crate::api) fn revoke(request: &Call<'_, EnrolmentRevoke>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     managed(&args.write, state, ctx)?;
     let row = state.enrolment(&args.id).ok_or_else(|| coded(404, "there is no enrolment with this ID"))?;
     // A voter that is shut out still counts towards the quorum.
@@ -234,13 +241,12 @@ pub(in crate::api) fn revoke(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     propose(Command::EnrolmentRevoke { id: args.id })
 }
 
-/// Holdfast.CARead.
-pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn read_authority(request: &Call<'_, CaRead>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (present, meta) = read(request, state, ctx)?;
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
-    Ok(body(&AuthorityResponse {
+    Ok(request.reply(&AuthorityResponse {
         authorities,
         generation,
         servers,
@@ -252,9 +258,8 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     }))
 }
 
-/// Holdfast.CARotate.
-pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: AuthorityRequest = arguments(request)?;
+pub(in crate::api) fn rotate_authority(request: &Call<'_, CaRotate>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let present = managed(&args.write, state, ctx)?;
     let lifetime = if args.lifetime_secs == 0 { present.lifetime_secs } else { args.lifetime_secs };
     if !LIFETIMES.contains(&lifetime) {
@@ -275,9 +280,8 @@ pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx
     propose(Command::AuthorityReplace(new))
 }
 
-/// Holdfast.CARetire.
-pub(in crate::api) fn retire_authorities(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: AuthorityRequest = arguments(request)?;
+pub(in crate::api) fn retire_authorities(request: &Call<'_, CaRetire>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     managed(&args.write, state, ctx)?;
     propose(Command::AuthoritiesRetire)
 }

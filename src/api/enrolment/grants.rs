@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, coded};
-use crate::api::{Ctx, Request};
+use crate::api::Ctx;
+use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, coded};
 use crate::state::State;
 use crate::state::enrolment::machine_accessor;
 use crate::wire::body::acl::AclToken;
@@ -11,6 +11,7 @@ use crate::wire::certificate::sponsor_of;
 use crate::wire::enrolment::{EnrolRequest, GrantRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, Grant, JoinTokenRecord};
+use crate::wire::methods::EnrolmentGrant;
 
 use super::admin::{managed, propose};
 use super::{POLICIES_MAX, client_token};
@@ -68,9 +69,8 @@ pub(super) fn enrol_machine_profile(
     propose(Command::MachineProfileEnrol { enrolment: Box::new(new), token: Box::new(token) })
 }
 
-/// Holdfast.EnrolmentGrant.
-pub(in crate::api) fn grant(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let GrantRequest { join_token, agents, policies, roles, write } = arguments(request)?;
+pub(in crate::api) fn grant(request: &Call<'_, EnrolmentGrant>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GrantRequest { join_token, agents, policies, roles, write } = request.arguments()?;
     managed(&write, state, ctx)?;
     if join_token.is_empty() == agents.is_empty() || agents.len() > AGENTS_MAX {
         return Err(coded(400, format_args!("name either a join token, or 1 to {AGENTS_MAX} agents")));

@@ -1,28 +1,29 @@
 //! Holdfast.EnrolmentLeave, by which a machine's own key ends its enrolment.
 
-use crate::api::answer::{DENIED, HandlerResult, arguments, body, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, DENIED, HandlerResult, coded};
 use crate::api::operator::raft::{remove_peer, voters_without};
 use crate::api::outcome::{Finish, Outcome, Reply, ReplyResult};
-use crate::api::{Ctx, Request};
 use crate::state::State;
 use crate::wire::certificate::sponsor_of;
-use crate::wire::enrolment::{LEAVE, LeaveRequest, LeaveResponse};
+use crate::wire::enrolment::LeaveResponse;
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::methods::{EnrolmentLeave, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::{admin, own_authorities, server_addresses};
 
 /// Holdfast.EnrolmentLeave. Each call takes one step: it removes a server from the members, or revokes the enrolment.
-pub(in crate::api) fn leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: LeaveRequest = arguments(request)?;
-    let id = sponsor_of(&args.proof.0, LEAVE).ok_or(DENIED)?;
+pub(in crate::api) fn leave(request: &Call<'_, EnrolmentLeave>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
+    let id = sponsor_of(&args.proof.0, EnrolmentLeave::NAME).ok_or(DENIED)?;
     own_authorities(state, ctx)?;
     let reply = |has_left| LeaveResponse { has_left, servers: server_addresses(ctx), ..LeaveResponse::default() };
     let row = match state.enrolment(&id) {
         Some(row) if row.role == EnrolledRole::Profile => return Err(DENIED),
         Some(row) if row.revoked_at.is_none() => row,
-        _ => return Ok(body(&reply(true))),
+        _ => return Ok(request.reply(&reply(true))),
     };
     let Some(server) = admin::member(row, ctx) else {
         let finish = Finish::Decided(ReplyResult::Body(reply(true).to_shared()));
@@ -34,5 +35,9 @@ pub(in crate::api) fn leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     }
     let removal = remove_peer(server, Reply::of(ReplyResult::Body(reply(false).to_shared())), ctx)?;
     let is_risky = server.voter && alive <= voters / 2 + 1;
-    Ok(if is_risky && !args.accepts_risk { body(&LeaveResponse { is_risky, ..reply(false) }) } else { removal })
+    Ok(if is_risky && !args.accepts_risk {
+        request.reply(&LeaveResponse { is_risky, ..reply(false) })
+    } else {
+        removal
+    })
 }

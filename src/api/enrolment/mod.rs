@@ -19,19 +19,20 @@ use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::certificate::{enrolment_id, requesting_key, sponsor_of};
-use crate::wire::enrolment::{EnrolRequest, EnrolResponse, IssuedCertificate, RenewRequest, TOO_EARLY};
+use crate::wire::enrolment::{EnrolRequest, EnrolResponse, IssuedCertificate, TOO_EARLY};
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Renewal};
 use crate::wire::join_token;
+use crate::wire::methods::{EnrolmentRenew, HoldfastEnrol};
 use crate::wire::msgpack::Msg;
 
 use self::authority::{Order, SigningAuthority};
-use super::answer::{DENIED, HandlerError, HandlerResult, arguments, body, body_with, coded, stored};
+use super::Ctx;
+use super::answer::{Call, DENIED, HandlerError, HandlerResult, body, body_with, coded, stored};
 use super::auth::access::access;
 use super::auth::secrets::{secret_bits, secret_uuid};
 use super::auth::stored::reveal;
 use super::outcome::{Effect, Finish, Outcome, ReplyResult};
-use super::{Ctx, Request};
 
 /// Largest difference between the clocks of a new machine and the leader, in seconds.
 const SKEW_MAX: u64 = 300;
@@ -78,8 +79,8 @@ fn server_addresses(ctx: &Ctx) -> Vec<String> {
 }
 
 /// Holdfast.Enrol. It succeeds again for a key that is enrolled, so that a join can be repeated after an interruption.
-pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: EnrolRequest = arguments(request)?;
+pub(super) fn enrol(request: &Call<'_, HoldfastEnrol>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let now = ctx.wall.unix_seconds();
     let id = requesting_key(&args.signing_request.0).map(|key| enrolment_id(&key));
     let is_known = id.as_ref().is_some_and(|id| state.enrolment(id).is_some());
@@ -240,8 +241,8 @@ fn client_token(args: &EnrolRequest, state: &State, ctx: &Ctx) -> Result<AclToke
 }
 
 /// Holdfast.EnrolmentRenew. It is a read, so that any server can answer while there is no leader.
-pub(super) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RenewRequest = arguments(request)?;
+pub(super) fn renew(request: &Call<'_, EnrolmentRenew>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let authorities = own_authorities(state, ctx)?;
     let key = requesting_key(&args.signing_request.0).ok_or_else(|| coded(400, BAD_SIGNING_REQUEST))?;
     let enrolment = state.enrolment_in_force(&enrolment_id(&key)).map_err(|why| stored(&why))?;

@@ -8,6 +8,7 @@
 //! `HttpInfo::is_loopback`, which makes the origin policy stricter.
 
 use crate::wire::http::HttpRequest;
+use crate::wire::methods::{self};
 
 use super::Plan;
 
@@ -16,8 +17,6 @@ pub(crate) const PROBE_HEADER: &str = "holdfast-check";
 /// Text of the 403 for a request that [`is_refused`].
 pub(super) const PROBE_REFUSED: &str =
     "Permission denied: the probe of a check may only read, and is not a local caller";
-/// The methods that have a route for GET, and that a relay serves only to its own machine.
-const LOCAL_READS: [&str; 1] = ["Holdfast.Connections"];
 
 /// Whether the probe of a check has sent the request.
 pub(crate) fn is_probe(request: &HttpRequest) -> bool {
@@ -26,6 +25,7 @@ pub(crate) fn is_probe(request: &HttpRequest) -> bool {
 
 /// Whether the request is a probe that asks for more than any remote caller may read.
 pub(super) fn is_refused(request: &HttpRequest, plan: &Plan) -> bool {
-    let is_local_read = || matches!(plan, Plan::Call { method, .. } if LOCAL_READS.contains(&method.name));
+    // A relay lists its connections only for its own machine.
+    let is_local_read = || matches!(plan, Plan::Call { method, .. } if method.is(methods::HoldfastConnections));
     is_probe(request) && (!matches!(&*request.method, "GET" | "HEAD") || is_local_read())
 }

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, body, coded, query_meta};
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
-use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
@@ -18,6 +18,7 @@ use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
 use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, join_replies};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
 use crate::wire::body::query::QueryMeta;
+use crate::wire::methods::{KvList, KvRead};
 use crate::wire::msgpack::Msg;
 
 use super::{Permissions, check_key, open};
@@ -35,8 +36,8 @@ const ENTRY_BYTES: usize = 80;
 const BATCH_BYTES_MAX: u64 = 48 * 1024;
 
 /// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvReadRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, KvRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
     if let Some(replies) = read_batch(&args, &args.other_keys, &permissions, state, ctx) {
         return Ok(Outcome::Reply(Reply::of(ReplyResult::Body(join_replies(&replies)))));
@@ -54,7 +55,9 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             .chain(redirect.map(|to| WatchKey::kv(&to.key)))
             .collect()
     };
-    blocking(request, ctx, &args.query, index_of(row, state), keys, |meta| Ok(body(&reply_with(row, meta, ctx)?)))
+    blocking(request, ctx, &args.query, index_of(row, state), keys, |meta| {
+        Ok(request.reply(&reply_with(row, meta, ctx)?))
+    })
 }
 
 fn index_of(row: Option<&Arc<KvRow>>, state: &State) -> Index {
@@ -93,9 +96,8 @@ fn read_batch(
     Some(replies)
 }
 
-/// Holdfast.KVList.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvListRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, KvList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let query = &args.query;
     let permissions = Permissions::of(&query.auth_token, state, ctx)?;
     check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
@@ -123,7 +125,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking(request, ctx, query, index, keys, |meta| {
         let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };
         fill(&mut reply, &args, &view, state, ctx)?;
-        Ok(body(&reply))
+        Ok(request.reply(&reply))
     })
 }
 

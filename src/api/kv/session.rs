@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
+use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::memory::ListLimit;
@@ -22,15 +22,15 @@ use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
 use crate::wire::body::kv::{
-    KvSessionAgent, KvSessionCreateRequest, KvSessionCreateResponse, KvSessionNodeRequest, KvSessionReadRequest,
-    KvSessionRequest, KvSessionStub, KvSessionsResponse,
+    KvSessionAgent, KvSessionCreateRequest, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse,
 };
 use crate::wire::body::node_call::AgentFields;
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
+use crate::wire::body::query::{GenericResponse, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
 use crate::wire::entry::service::InstanceName;
 use crate::wire::json::go_duration_text;
+use crate::wire::methods::{KvSessionDestroy, KvSessionList, KvSessionNode, KvSessionRead, KvSessionRenew};
 
 use super::Permissions;
 
@@ -206,9 +206,8 @@ pub(in crate::api) fn finish_create(id: &Arc<str>, index: Index) -> HandlerResul
     Ok(body(&KvSessionCreateResponse { id: Arc::clone(id), meta: WriteMeta { index: index.0 } }))
 }
 
-/// Holdfast.KVSessionRenew.
-pub(in crate::api) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvSessionRequest = arguments(request)?;
+pub(in crate::api) fn renew(request: &Call<'_, KvSessionRenew>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let session = state.kv_session(&args.id).ok_or_else(|| session_not_found(&args.id))?;
@@ -224,12 +223,12 @@ pub(in crate::api) fn finish_renew(id: &str, index: Index, state: &State, ctx: &
 }
 
 /// Holdfast.KVSessionDestroy. Succeeds also if the session is gone.
-pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvSessionRequest = arguments(request)?;
+pub(in crate::api) fn destroy(request: &Call<'_, KvSessionDestroy>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
     check_id(&args.id).map_err(|text| coded(400, text))?;
     let Some(session) = state.kv_session(&args.id) else {
-        return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
+        return Ok(request.reply(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
     };
     let mut command = Command::KvSessionDestroy { id: args.id };
     if !permissions.owns(session, state) {
@@ -241,21 +240,18 @@ pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
-/// Holdfast.KVSessionRead.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvSessionReadRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, KvSessionRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     show(state.kv_session(&args.id).into_iter(), &args.query, request, state, ctx)
 }
 
-/// Holdfast.KVSessionList.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, KvSessionList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     show(state.kv_sessions(), &args.query, request, state, ctx)
 }
 
-/// Holdfast.KVSessionNode.
-pub(in crate::api) fn list_of_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvSessionNodeRequest = arguments(request)?;
+pub(in crate::api) fn list_of_node(request: &Call<'_, KvSessionNode>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let sessions = state.kv_sessions().filter(|session| session.spec.node.eq_ignore_ascii_case(&args.node));
     show(sessions, &args.query, request, state, ctx)
 }

@@ -1,6 +1,6 @@
 //! Holdfast.KVTxn, and Holdfast.KVTxnRead for a transaction that changes nothing and so needs no log entry.
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, body, coded, query_meta};
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
@@ -9,13 +9,13 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::kv::txn::{KvResult, KvResults};
 use crate::state::{ApplyResult, State};
 use crate::wire::body::kv::{
-    KvEntry, KvOperation, KvTxnError, KvTxnOutcome, KvTxnReadRequest, KvTxnReadResponse, KvWriteRequest,
-    KvWriteResponse, MAX_KEY_BYTES, MAX_TXN_OPS,
+    KvEntry, KvOperation, KvTxnError, KvTxnOutcome, KvTxnReadResponse, KvWriteResponse, MAX_KEY_BYTES, MAX_TXN_OPS,
 };
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
+use crate::wire::methods::{KvTxn, KvTxnRead};
 
 use super::read::LIST_BYTES_MAX;
 use super::write::{check, check_quota, permissions_of, prepare, too_large};
@@ -45,9 +45,8 @@ fn check_all(ops: &[KvOperation], ctx: &Ctx) -> Result<Vec<KvVerb>, HandlerError
     ops.iter().enumerate().map(numbered).collect()
 }
 
-/// Holdfast.KVTxn.
-pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvWriteRequest = arguments(request)?;
+pub(in crate::api) fn write(request: &Call<'_, KvTxn>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = permissions_of(&args.write, state, ctx)?;
     let mut ops: Vec<KvOp> = Vec::new();
     for (verb, requested) in check_all(&args.ops, ctx)?.into_iter().zip(&args.ops) {
@@ -67,8 +66,8 @@ pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 }
 
 /// Holdfast.KVTxnRead. Like a list, `get-tree` omits the keys that the caller may not read.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvTxnReadRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, KvTxnRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
     let Permissions { access, namespace } = &permissions;
     access.require(access.acl.has_consul_rules() || access.acl.allows_some_key(namespace, VarCapability::Read))?;
@@ -98,7 +97,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     if !reply.errors.is_empty() {
         reply.results.clear();
     }
-    Ok(body(&reply))
+    Ok(request.reply(&reply))
 }
 
 fn is_scanned_too_often(prefix: &str, ops: &[KvOperation], permissions: &Permissions<'_>) -> bool {

@@ -4,28 +4,28 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, body, coded};
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::outcome::{Finish, Outcome, Resolved};
 use crate::api::quotas::used_in;
 use crate::api::var::read::NO_KEY_RING;
-use crate::api::{Ctx, Request};
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::usage::VarUsage;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::kv::merged::{MergedRequest, MergedResponse};
-use crate::wire::body::kv::{KvOperation, KvTxnOutcome, KvWriteRequest, KvWriteResponse};
+use crate::wire::body::kv::merged::MergedResponse;
+use crate::wire::body::kv::{KvOperation, KvTxnOutcome, KvWriteResponse};
 use crate::wire::body::query::{WriteMeta, WriteRequest};
 use crate::wire::class::without_prefixes;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{BATCH_WRITES_MAX, KvOp, KvVerb};
+use crate::wire::methods::{KvApply, KvBatch};
 
 use super::session::check_id;
 use super::{Permissions, check_key, open};
 
-/// Holdfast.KVApply.
-pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvWriteRequest = arguments(request)?;
+pub(in crate::api) fn apply(request: &Call<'_, KvApply>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = permissions_of(&args.write, state, ctx)?;
     let [requested] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
     let verb = check(requested, ctx).map_err(|(status, text)| coded(status, text))?;
@@ -48,8 +48,8 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 }
 
 /// Holdfast.KVBatch. A write that fails a check refuses the whole batch.
-pub(in crate::api) fn apply_batch(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: MergedRequest = arguments(request)?;
+pub(in crate::api) fn apply_batch(request: &Call<'_, KvBatch>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let permissions = permissions_of(&args.write, state, ctx)?;
     if !(1..=BATCH_WRITES_MAX).contains(&args.writes.len()) || request.body.len() > SMALL_BODY_BYTES {
         let text = format!("a batch must have 1 to {BATCH_WRITES_MAX} writes, and at most {SMALL_BODY_BYTES} bytes");

@@ -7,23 +7,20 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
-use crate::wire::body::node_call::{
-    NodeBatchDeregisterRequest, NodeChangeResponse, NodeDeregisterRequest, NodeEvaluateRequest, NodeUpdateDrainRequest,
-    NodeUpdateEligibilityRequest, NodeUpdateResponse,
-};
+use crate::wire::body::node_call::{NodeChangeResponse, NodeUpdateResponse};
 use crate::wire::body::query::{QueryMeta, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
+use crate::wire::methods::{NodeBatchDeregister, NodeDeregister, NodeEvaluate, NodeUpdateDrain, NodeUpdateEligibility};
 
 use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with, malformed};
+use crate::api::answer::{Call, HandlerError, HandlerResult, body, body_with, malformed};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::service::agentless::{admit_operator, guard_operator};
 use crate::api::{Ctx, Request};
 
-/// Node.Deregister.
-pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeDeregisterRequest = arguments(request)?;
+pub(in crate::api) fn deregister(request: &Call<'_, NodeDeregister>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client deregistration".into());
@@ -31,9 +28,12 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     remove(request, vec![args.node_id], &access, state, ctx)
 }
 
-/// Node.BatchDeregister.
-pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeBatchDeregisterRequest = arguments(request)?;
+pub(in crate::api) fn batch_deregister(
+    request: &Call<'_, NodeBatchDeregister>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = may_write(&args.write, state, ctx)?;
     if args.node_ids.is_empty() {
         return Err("missing node IDs for client deregistration".into());
@@ -72,9 +72,8 @@ pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> 
     Ok(body_with(&reply, node_ids.iter().cloned().map(Effect::ClearHeartbeat).collect()))
 }
 
-/// Node.UpdateDrain.
-pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeUpdateDrainRequest = arguments(request)?;
+pub(in crate::api) fn update_drain(request: &Call<'_, NodeUpdateDrain>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     // An agent that leaves drains its own node.
     let own = access.node(state).is_some_and(|node| *node.id == *args.node_id);
@@ -103,9 +102,12 @@ pub(in crate::api) fn finish_drain(index: Index) -> HandlerResult {
     Ok(body(&changed(index.0, index)))
 }
 
-/// Node.UpdateEligibility.
-pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeUpdateEligibilityRequest = arguments(request)?;
+pub(in crate::api) fn update_eligibility(
+    request: &Call<'_, NodeUpdateEligibility>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for setting scheduling eligibility".into());
@@ -139,12 +141,12 @@ fn changed(node_modify_index: u64, index: Index) -> NodeChangeResponse {
 }
 
 /// Node.Evaluate: there is nothing to place, so nothing is written.
-pub(in crate::api) fn evaluate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeEvaluateRequest = arguments(request)?;
+pub(in crate::api) fn evaluate(request: &Call<'_, NodeEvaluate>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for evaluation".into());
     }
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
-    Ok(body(&servers_reply(node, state, ctx)))
+    Ok(request.reply(&servers_reply(node, state, ctx)))
 }

@@ -5,12 +5,11 @@
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::state::watch::WatchKey;
-use crate::wire::body::node_call::{
-    AllocUpdateRequest, EmitNodeEventsRequest, NodeAllocsResponse, NodeClientAllocsResponse, NodeSpecificRequest,
-};
+use crate::wire::body::node_call::{NodeAllocsResponse, NodeClientAllocsResponse, NodeSpecificRequest};
 use crate::wire::entry::Command;
+use crate::wire::methods::{NodeEmitEvents, NodeGetAllocs, NodeGetClientAllocs, NodeUpdateAlloc};
 
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, body_with};
+use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, blocking, body_with};
 use crate::api::auth::access::access;
 use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, prove, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Park};
@@ -18,8 +17,12 @@ use crate::api::{Ctx, Request};
 
 /// Node.GetClientAllocs, which is nearly always parked. Nomad 1.1 agents call it before they register, and are
 /// answered.
-pub(in crate::api) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeSpecificRequest = arguments(request)?;
+pub(in crate::api) fn get_client_allocs(
+    request: &Call<'_, NodeGetClientAllocs>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID".into());
@@ -64,9 +67,8 @@ fn check_reader(
     })
 }
 
-/// Node.GetAllocs.
-pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeSpecificRequest = arguments(request)?;
+pub(in crate::api) fn get_allocs(request: &Call<'_, NodeGetAllocs>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     if args.node_id.is_empty() {
@@ -74,13 +76,13 @@ pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx
     }
     let keys = || vec![WatchKey::node_allocs(&args.node_id)];
     blocking(request, ctx, &args.query, state.allocs_index(), keys, |meta| {
-        Ok(body(&NodeAllocsResponse { allocs: None, meta }))
+        Ok(request.reply(&NodeAllocsResponse { allocs: None, meta }))
     })
 }
 
 /// Node.UpdateAlloc: always an error, as no allocation was ever given out.
-pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: AllocUpdateRequest = arguments(request)?;
+pub(in crate::api) fn update_alloc(request: &Call<'_, NodeUpdateAlloc>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     let first = args.alloc.first().ok_or("must update at least one allocation")?;
     if first.node_id.is_empty() {
@@ -101,8 +103,8 @@ pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &C
 }
 
 /// Node.EmitEvents. A node may emit events only for itself.
-pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: EmitNodeEventsRequest = arguments(request)?;
+pub(in crate::api) fn emit_events(request: &Call<'_, NodeEmitEvents>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     if args.node_events.is_empty() {
         return Err("no node events given".into());

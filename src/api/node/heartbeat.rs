@@ -8,26 +8,26 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse, NodeUpdateStatusRequest};
+use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
 use crate::wire::entry::Command;
+use crate::wire::methods::NodeUpdateStatus;
 
 use super::holder::require_holder;
 use super::pool;
 use super::register_args::NodeSummary;
 use super::version::{IDENTITY, at_least};
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with, nanos};
+use crate::api::Ctx;
+use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, body_with, nanos};
 use crate::api::auth::identity::{Identity, Verification, active_signer};
 use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, could_belong_to_node, prove, require_tls_name};
 use crate::api::outcome::{Effect, Finish, Outcome};
-use crate::api::{Ctx, Request};
 
 /// Error text that makes an agent register again.
 pub(in crate::api) const NODE_NOT_FOUND: HandlerError = HandlerError::fixed(ErrorKind::NodeNotFound, "node not found");
 
-/// Node.UpdateStatus.
-pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeUpdateStatusRequest = arguments(request)?;
+pub(in crate::api) fn update_status(request: &Call<'_, NodeUpdateStatus>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client status update".into());

@@ -6,15 +6,16 @@
 
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_agent::{BOOT_ID, NODE_HELD, NodeHolderRequest};
+use crate::wire::body::node_agent::{BOOT_ID, NODE_HELD};
 use crate::wire::body::node_call::AgentFields;
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::NodeHolder;
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
 use super::heartbeat::{NODE_NOT_FOUND, require_proof};
 use super::to_node::{NO_PATH, call};
-use crate::api::answer::{HandlerError, HandlerResult, arguments};
+use crate::api::answer::{Call, HandlerError, HandlerResult};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::outcome::Outcome;
 use crate::api::{Ctx, Request};
@@ -41,8 +42,8 @@ pub(super) fn check_registration(stored: &Node, node: &[u8], request: &Request<'
 }
 
 /// Holdfast.NodeHolder: passes a machine's request on to the agent that holds its node.
-pub(in crate::api) fn ask(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeHolderRequest = arguments(request)?;
+pub(in crate::api) fn ask(request: &Call<'_, NodeHolder>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx))?;

@@ -2,31 +2,21 @@
 
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerResult, arguments, body, body_with, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, body, body_with, coded};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::operator::raft::{members, remove_peer};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply};
 use crate::api::service::agentless::require_place;
 use crate::api::service::published::publishes;
-use crate::api::{Ctx, Request};
 use crate::state::State;
 use crate::state::node::Node;
-use crate::wire::body::query::{GenericResponse, WriteRequest};
+use crate::wire::body::agentless::ForceLeaveRequest;
+use crate::wire::body::query::GenericResponse;
 use crate::wire::entry::Command;
 use crate::wire::entry::catalog::CatalogRemoval;
 use crate::wire::entry::service::InstanceName;
-use crate::wire_structs;
-
-pub(crate) const NODE_FORCE_LEAVE: &str = "Holdfast.NodeForceLeave";
-
-wire_structs! {
-    /// Arguments of Holdfast.NodeForceLeave.
-    pub struct ForceLeaveRequest {
-        /// The name of the node, or of the server.
-        node: String = "Node",
-        ..write: WriteRequest,
-    }
-}
+use crate::wire::methods::NodeForceLeave;
 
 /// Proposes to remove nodes, which also ends their sessions.
 pub(super) fn removal(nodes: &[&Node]) -> Outcome {
@@ -43,8 +33,8 @@ fn agents_named<'a>(name: &'a str, state: &'a State) -> impl Iterator<Item = &'a
 }
 
 /// Holdfast.NodeForceLeave. It succeeds for an unknown name too, because a node that has left is not remembered.
-pub(in crate::api) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let ForceLeaveRequest { node: name, write } = arguments(request)?;
+pub(in crate::api) fn force_leave(request: &Call<'_, NodeForceLeave>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ForceLeaveRequest { node: name, write } = request.arguments()?;
     let access = consul_access(&write.auth_token, state, ctx)?;
     access.require(!matches!(access.identity, Identity::Anonymous))?;
     let may_remove = |name: &str| access.acl.writes_consul_operator() || access.acl.writes_consul_node(name);

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use crate::state::State;
 use crate::state::node::NodeStatus;
-use crate::wire::body::node_agent::{NodePingReply, NodePingRequest, ping_interval};
+use crate::wire::body::node_agent::{NodePingReply, ping_interval};
 use crate::wire::entry::liveness::Contact;
+use crate::wire::methods::NodePing;
 
 use super::heartbeat::{NODE_NOT_FOUND, require_proof};
 use super::holder::require_holder;
-use crate::api::answer::{HandlerResult, arguments, body_with};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, body_with};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::outcome::{Effect, Ping};
-use crate::api::{Ctx, Request};
 
 /// Holdfast.NodePing. Writes nothing: the leader collects the changes of all agents.
-pub(in crate::api) fn ping(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodePingRequest = arguments(request)?;
+pub(in crate::api) fn ping(request: &Call<'_, NodePing>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.auth_token), request.caller, state, ctx))?;

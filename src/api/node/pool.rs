@@ -11,23 +11,20 @@ use crate::state::acl::rules::JobCapability;
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
 use crate::wire::body::absent::EmptyListResponse;
-use crate::wire::body::node_pool::{
-    NodePool, NodePoolDeleteRequest, NodePoolListResponse, NodePoolRequest, NodePoolUpsertRequest,
-    SingleNodePoolResponse,
-};
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::node_pool::{NodePool, NodePoolListResponse, SingleNodePoolResponse};
 use crate::wire::entry::Command;
+use crate::wire::methods::{DeleteNodePools, GetNodePool, NodePoolList, NodePoolListJobs, UpsertNodePools};
 use crate::wire::msgpack::Msg;
 
+use crate::api::Ctx;
 use crate::api::acl::policies::description_error;
-use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, namespace_or_default, query_meta};
+use crate::api::answer::{Call, HandlerResult, blocking, coded, namespace_or_default, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::identity::IDENTITY_TTL_SECONDS;
 use crate::api::list::page;
 use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
-use crate::api::{Ctx, Request};
 
 /// The pools that are there from the start.
 const BUILT_IN: [(&str, &str); 2] =
@@ -43,8 +40,8 @@ const MAX_NAME_BYTES: usize = 128;
 const SECOND: i64 = 1_000_000_000;
 
 /// NodePool.List: those that the caller may read.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, NodePoolList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, index(state).max(access.changed_at(state)), keys, |mut meta| {
@@ -60,13 +57,12 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         meta.next_token = next.map_or_else(String::new, |pool| pool.name.clone());
         check_list(node_pools.iter().map(|row| row.weight()), state, ctx)?;
         let node_pools = node_pools.into_iter().map(Arc::unwrap_or_clone).collect();
-        Ok(body(&NodePoolListResponse { node_pools, meta }))
+        Ok(request.reply(&NodePoolListResponse { node_pools, meta }))
     })
 }
 
-/// NodePool.GetNodePool.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodePoolRequest = arguments(request)?;
+pub(in crate::api) fn get(request: &Call<'_, GetNodePool>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.reads_node_pool(&args.name))?;
     blocking(request, ctx, &args.query, index(state), keys, |meta| {
@@ -74,23 +70,22 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         let built_in =
             || BUILT_IN.iter().find(|(name, _)| *name == args.name).map(|(name, what)| implicit_pool(name, what));
         let named = || has_nodes(state, &args.name).then(|| implicit_pool(&args.name, ""));
-        Ok(body(&SingleNodePoolResponse { node_pool: written.or_else(built_in).or_else(named), meta }))
+        Ok(request.reply(&SingleNodePoolResponse { node_pool: written.or_else(built_in).or_else(named), meta }))
     })
 }
 
 /// NodePool.ListJobs: there are none.
-pub(in crate::api) fn jobs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodePoolRequest = arguments(request)?;
+pub(in crate::api) fn jobs(request: &Call<'_, NodePoolListJobs>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let namespace = namespace_or_default(&args.query.namespace);
     let lists = namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ListJobs);
     access.require(access.acl.reads_node_pool(&args.name) && lists)?;
-    Ok(body(&EmptyListResponse { meta: query_meta(ctx, 0), ..EmptyListResponse::default() }))
+    Ok(request.reply(&EmptyListResponse { meta: query_meta(ctx, 0), ..EmptyListResponse::default() }))
 }
 
-/// NodePool.UpsertNodePools.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodePoolUpsertRequest = arguments(request)?;
+pub(in crate::api) fn upsert(request: &Call<'_, UpsertNodePools>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(args.node_pools.iter().all(|pool| access.acl.writes_node_pool(&pool.name)))?;
     let mut pools = args.node_pools;
@@ -119,8 +114,8 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// NodePool.DeleteNodePools: all or none. A pool that has nodes cannot be deleted.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodePoolDeleteRequest = arguments(request)?;
+pub(in crate::api) fn delete(request: &Call<'_, DeleteNodePools>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(args.names.iter().all(|name| access.acl.deletes_node_pool(name)))?;
     if args.names.is_empty() {

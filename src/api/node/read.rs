@@ -14,16 +14,17 @@ use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::node_call::{
     NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeListResponse,
-    NodeSpecificRequest, SingleNodeResponse,
+    SingleNodeResponse,
 };
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::entry::liveness::Contact;
+use crate::wire::methods::{NodeGetNode, NodeHeard, NodeList, NodePoolListNodes};
 use crate::wire::msgpack::{Decoder, Raw, owned, shared};
 
 use crate::api::answer::{
-    HandlerError, HandlerResult, aged, arguments, blocking_on_part, body, malformed, nanos, query_meta,
+    Call, HandlerError, HandlerResult, aged, blocking_on_part, body, malformed, nanos, query_meta,
 };
 use crate::api::auth::access::{access, page_access};
 use crate::api::list::filter::Filter;
@@ -45,8 +46,8 @@ fn seen<'a>(node: &'a Arc<Node>, acl: &Acl) -> Option<Cow<'a, Arc<Node>>> {
 }
 
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
-pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeSpecificRequest = arguments(request)?;
+pub(in crate::api) fn get_node(request: &Call<'_, NodeGetNode>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = page_access(request, &args.query.auth_token, state, ctx)?;
     let node = state.node(&args.node_id);
     // A node may read the nodes of its own pool.
@@ -65,32 +66,30 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
         let meta = aged(meta, ctx.health_unrecorded_for);
         let node = node.map(|node| seen(node, &access.acl).unwrap_or(Cow::Borrowed(node)));
         let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_shown(drained(&node, state), e))));
-        Ok(body(&SingleNodeResponse { node, meta }))
+        Ok(request.reply(&SingleNodeResponse { node, meta }))
     })
 }
 
 /// Holdfast.NodeHeard: the time of a node's last heartbeat, known to the leader. It changes often, so this never
 /// blocks.
-pub(in crate::api) fn last_heartbeat(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeSpecificRequest = arguments(request)?;
+pub(in crate::api) fn last_heartbeat(request: &Call<'_, NodeHeard>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     if state.node(&args.node_id).is_none() {
         return Err(HandlerError::new(ErrorKind::NodeNotFound, with_status(404, "node not found")));
     }
     let at = ctx.node_heard.map_or(0, |ago| ctx.wall.unix_nanos() - nanos(ago));
-    Ok(body(&NodeHeardResponse { last_heartbeat: at, meta: query_meta(ctx, state.nodes_index().0) }))
+    Ok(request.reply(&NodeHeardResponse { last_heartbeat: at, meta: query_meta(ctx, state.nodes_index().0) }))
 }
 
-/// Node.List.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let NodeListRequest { list, query } = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, NodeList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let NodeListRequest { list, query } = request.arguments()?;
     list_some(request, state, ctx, &query, list, None)
 }
 
-/// NodePool.ListNodes.
-pub(in crate::api) fn list_of_pool(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let NodePoolNodesRequest { name, list, query } = arguments(request)?;
+pub(in crate::api) fn list_of_pool(request: &Call<'_, NodePoolListNodes>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let NodePoolNodesRequest { name, list, query } = request.arguments()?;
     list_some(request, state, ctx, &query, list, Some(&name))
 }
 

@@ -15,17 +15,18 @@ use crate::state::node::{Node, NodeStatus};
 use crate::state::secret::is_digest;
 use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
+use crate::wire::methods::NodeRegister;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
 use super::heartbeat::{NODE_NOT_FOUND, agent_reply, pool_of, registers_for_identity};
 use super::holder;
 use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, body_with, coded};
+use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, arguments, body_with, coded};
 use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
 use crate::api::auth::node::{could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
-use crate::api::{Caller, Ctx, Request};
+use crate::api::{Caller, Ctx};
 
 /// Message of the event on a node whose ID another host tried to register.
 const CONFLICT: &str = "Node registration with another secret refused";
@@ -33,8 +34,7 @@ const CONFLICT: &str = "Node registration with another secret refused";
 /// The node field that the server sets when it signs an identity.
 const SIGNING_KEY: &str = "IdentitySigningKeyID";
 
-/// Node.Register.
-pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn register(request: &Call<'_, NodeRegister>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: RegisterArgs = arguments(request).or_else(|why| decode_lossy(request.body).ok_or(why))?;
     require_tls_name(request, ctx)?;
     if ctx.server.acl_enabled && !may_register(&args.write.auth_token, args.node.head.as_ref(), state, ctx) {

@@ -8,13 +8,14 @@ use crate::state::table::Span;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::silent_nodes::{SilentNode, SilentNodes};
 use crate::wire::entry::liveness::Contact;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
-use crate::api::answer::{HandlerResult, aged, arguments, body, query_meta};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, aged, query_meta};
 use crate::api::auth::access::page_access;
 use crate::api::list::page;
 use crate::api::memory::check_list;
-use crate::api::{Ctx, Request};
 
 /// Returns `silent` or `stopped` for a ready node whose agent is not heard.
 pub(super) fn word(node: &Node, agent: &AgentLiveness) -> Option<&'static str> {
@@ -43,8 +44,8 @@ pub(crate) fn silent_nodes(state: &State) -> impl Iterator<Item = (&Node, &Agent
 }
 
 /// Holdfast.SilentNodes. Silence wakes no watcher, so this never blocks, but its index changes whenever the list does.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let GenericRequest { query } = &arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, methods::SilentNodes>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = &request.arguments()?;
     let access = page_access(request, &query.auth_token, state, ctx)?;
     access.require(access.acl.node_read() || access.acl.has_consul_rules())?;
     let filter = page::filter(query, ctx)?;
@@ -59,5 +60,5 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     check_list(nodes.iter().map(|row| row.id.len() + super::size::escaped_bytes(row.name.as_bytes())), state, ctx)?;
     let mut meta = aged(query_meta(ctx, state.nodes_index().max(state.liveness_index()).0), ctx.health_unrecorded_for);
     meta.next_token = next.map_or_else(String::new, |row| row.id);
-    Ok(body(&SilentNodes { nodes, meta }))
+    Ok(request.reply(&SilentNodes { nodes, meta }))
 }

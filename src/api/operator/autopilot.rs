@@ -9,35 +9,45 @@ use crate::state::{ApplyResult, State};
 use crate::wire::body::catalog::RaftConfigurationRequest;
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::operator::{
-    AutopilotConfig, AutopilotSetConfigRequest, OperatorHealthReply, SchedulerConfiguration,
-    SchedulerConfigurationResponse, SchedulerSetConfigurationRequest, SchedulerSetConfigurationResponse, ServerHealth,
+    AutopilotConfig, OperatorHealthReply, SchedulerConfiguration, SchedulerConfigurationResponse,
+    SchedulerSetConfigurationResponse, ServerHealth,
 };
-use crate::wire::body::query::{GenericRequest, WriteMeta};
+use crate::wire::body::query::WriteMeta;
 use crate::wire::entry::Command;
+use crate::wire::methods::{
+    OperatorAutopilotGetConfiguration, OperatorAutopilotSetConfiguration, OperatorSchedulerGetConfiguration,
+    OperatorSchedulerSetConfiguration, OperatorServerHealth,
+};
 use crate::wire::msgpack::Msg;
 
 use super::health::conditions_of;
 use super::raft::{full_name, is_leader, members};
 use super::status::NOMAD_BUILD;
-use crate::api::answer::{HandlerResult, arguments, body, coded, malformed, nanos, query_meta};
+use crate::api::answer::{Call, HandlerResult, body, coded, malformed, nanos, query_meta};
 use crate::api::auth::access::{access, consul_access};
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::api::{Ctx, ServerEntry, ServerStatus};
 
 /// Accepted names of the scheduler's placement algorithm.
 const ALGORITHMS: [&str; 3] = ["binpack", "spread", ""];
 
-/// Operator.AutopilotGetConfiguration.
-pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn configuration(
+    request: &Call<'_, OperatorAutopilotGetConfiguration>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
-    Ok(body(&*state.autopilot_config()))
+    Ok(request.reply(&*state.autopilot_config()))
 }
 
-/// Operator.AutopilotSetConfiguration.
-pub(in crate::api) fn set_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: AutopilotSetConfigRequest = arguments(request)?;
+pub(in crate::api) fn set_configuration(
+    request: &Call<'_, OperatorAutopilotSetConfiguration>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     for (name, span) in [
@@ -58,8 +68,12 @@ pub(in crate::api) fn finish_set(result: &ApplyResult) -> HandlerResult {
 }
 
 /// Operator.ServerHealth: the members' health as the leader sees it. With AllowStale, a follower reports its own view.
-pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn server_health(
+    request: &Call<'_, OperatorServerHealth>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     if RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul) {
         let access = consul_access(&args.query.auth_token, state, ctx)?;
         access.require(access.acl.reads_consul_raft())?;
@@ -75,7 +89,7 @@ pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &
     // Servers that must stay healthy: a majority, or just one if the log is in a database.
     let needed = if ctx.raft.shares_log { 1 } else { all / 2 + 1 };
     let spare = good.saturating_sub(needed);
-    Ok(body(&OperatorHealthReply {
+    Ok(request.reply(&OperatorHealthReply {
         healthy: !servers.is_empty() && servers.iter().all(|server| server.healthy),
         failure_tolerance: i64::try_from(spare).unwrap_or(i64::MAX),
         leader: servers.iter().find(|server| server.leader).map(|server| server.id.clone()).unwrap_or_default(),
@@ -160,19 +174,25 @@ fn number(status: ServerStatus) -> i64 {
     }
 }
 
-/// Operator.SchedulerGetConfiguration.
-pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn scheduler_configuration(
+    request: &Call<'_, OperatorSchedulerGetConfiguration>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let config = state.scheduler_config();
     let meta = query_meta(ctx, config.modify_index.max(1));
-    Ok(body(&SchedulerConfigurationResponse { scheduler_config: Some((*config).clone()), meta }))
+    Ok(request.reply(&SchedulerConfigurationResponse { scheduler_config: Some((*config).clone()), meta }))
 }
 
-/// Operator.SchedulerSetConfiguration.
-pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: SchedulerSetConfigurationRequest = arguments(request)?;
+pub(in crate::api) fn set_scheduler_configuration(
+    request: &Call<'_, OperatorSchedulerSetConfiguration>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     let algorithm = &args.config.scheduler_algorithm;

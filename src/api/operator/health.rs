@@ -1,27 +1,27 @@
 //! Handlers that report health conditions, which the server gathers in `src/server/report/health`.
 
-use crate::api::answer::{HandlerResult, arguments, body};
+use crate::api::answer::{Call, HandlerResult};
 use crate::api::auth::access::access;
-use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::api::{Ctx, ServerEntry, ServerStatus};
 use crate::state::State;
 use crate::wire::body::health::{HealthCondition, HealthResponse, ServerConditionsResponse};
-use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{HoldfastHealth, ServerConditions};
 
 /// Holdfast.Health: this server's conditions. It needs no token, since load balancers have none, and since tokens
 /// cannot be checked reliably on a server that is unwell.
-pub(in crate::api) fn own(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
+pub(in crate::api) fn own(request: &Call<'_, HoldfastHealth>, _: &State, ctx: &Ctx) -> HandlerResult {
+    request.arguments()?;
     let health = response(&ctx.server.name, Some(&ctx.conditions));
-    Ok(body(&HealthResponse { region: ctx.server.region.clone(), ..health }))
+    Ok(request.reply(&HealthResponse { region: ctx.server.region.clone(), ..health }))
 }
 
 /// Holdfast.ServerConditions: the conditions of all servers, from their heartbeats. It needs no leader.
-pub(in crate::api) fn of_servers(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn of_servers(request: &Call<'_, ServerConditions>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let servers = ctx.servers.iter().map(|server| response(&server.name, conditions_of(server, ctx))).collect();
-    Ok(body(&ServerConditionsResponse { servers }))
+    Ok(request.reply(&ServerConditionsResponse { servers }))
 }
 
 /// Returns a server's current conditions, or `None` if it no longer reports.

@@ -7,26 +7,24 @@ use crate::state::State;
 use crate::state::acl::rules::OperatorCapability;
 use crate::state::keyring::{ACTIVE_KEY, ALGORITHM, KEY_IN_USE};
 use crate::state::watch::WatchKey;
-use crate::wire::body::keyring::{
-    KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, ListPublicResponse,
-    PublicKey,
-};
-use crate::wire::body::query::{GenericRequest, WriteMeta};
+use crate::wire::body::keyring::{KeyringListResponse, KeyringRotateResponse, ListPublicResponse, PublicKey};
+use crate::wire::body::query::WriteMeta;
 use crate::wire::entry::Command;
+use crate::wire::methods::{KeyringDelete, KeyringList, KeyringListPublic, KeyringRotate};
 use crate::wire::msgpack::Bytes;
 
-use crate::api::answer::{HandlerResult, arguments, blocking, body, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, blocking, body, coded};
 use crate::api::auth::access::access;
 use crate::api::operator::recovery_key;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 
 /// The rotation threshold to report, in nanoseconds (Nomad's default, 30 days). Keys are never rotated automatically.
 const ROTATION_THRESHOLD_NANOS: i64 = 720 * 3600 * 1_000_000_000;
 
 /// Keyring.ListPublic, which everybody may read.
-pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list_public(request: &Call<'_, KeyringListPublic>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     blocking(request, ctx, &args.query, state.signing_keys_index(), watch_keys, |meta| {
         let public_keys = state.signing_keys().iter().map(|key| PublicKey {
             key_id: key.key_id.clone(),
@@ -35,7 +33,7 @@ pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ct
             usage: "sig".to_owned(),
             create_time: key.create_time,
         });
-        Ok(body(&ListPublicResponse {
+        Ok(request.reply(&ListPublicResponse {
             public_keys: public_keys.collect(),
             rotation_threshold: ROTATION_THRESHOLD_NANOS,
             meta,
@@ -45,8 +43,8 @@ pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ct
 
 /// Keyring.List, newest first. The newest key is active. Older keys whose variables still await re-encryption are
 /// `rekeying`.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, KeyringList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRead))?;
     blocking(request, ctx, &args.query, state.signing_keys_index(), watch_keys, |meta| {
@@ -58,7 +56,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             };
             key.meta(word)
         });
-        Ok(body(&KeyringListResponse { keys: keys.collect(), meta }))
+        Ok(request.reply(&KeyringListResponse { keys: keys.collect(), meta }))
     })
 }
 
@@ -66,9 +64,8 @@ fn watch_keys() -> Vec<WatchKey> {
     vec![WatchKey::signing_keys()]
 }
 
-/// Keyring.Rotate.
-pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KeyringRotateRequest = arguments(request)?;
+pub(in crate::api) fn rotate(request: &Call<'_, KeyringRotate>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRotate))?;
     if !args.algorithm.is_empty() && args.algorithm != ALGORITHM {
@@ -91,9 +88,8 @@ pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> 
     Ok(body(&reply))
 }
 
-/// Keyring.Delete.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KeyringDeleteRequest = arguments(request)?;
+pub(in crate::api) fn delete(request: &Call<'_, KeyringDelete>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringDelete))?;
     if args.key_id.is_empty() {

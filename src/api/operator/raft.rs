@@ -8,39 +8,46 @@ use crate::wire::body::operator::{
     ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerRequest,
     RaftServer, WriteOnly,
 };
-use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
+use crate::wire::methods::{
+    HoldfastConnections, OperatorRaftGetConfiguration, OperatorRaftRemovePeerByAddress, OperatorRaftRemovePeerById,
+    OperatorTransferLeadershipToPeer, SecretRotate,
+};
 use crate::wire::msgpack::Msg;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, coded};
 use crate::api::auth::access::{access, consul_access};
 use crate::api::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
-use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::api::{Ctx, ServerEntry, ServerStatus};
 
 /// The raft protocol version that is reported to clients.
 const RAFT_PROTOCOL: &str = "3";
 
 /// Holdfast.Connections (R1.3). The list is the server's own; it comes with the context.
-pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn connections(request: &Call<'_, HoldfastConnections>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.operator_read())?;
     Ok(match &ctx.connections {
-        Some(connections) => body(&**connections),
-        None => body(&ConnectionsResponse::default()),
+        Some(connections) => request.reply(&**connections),
+        None => request.reply(&ConnectionsResponse::default()),
     })
 }
 
 /// Operator.RaftGetConfiguration: who is a member, with a vote or without.
-pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn raft_configuration(
+    request: &Call<'_, OperatorRaftGetConfiguration>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     if RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul) {
         let access = consul_access(&args.query.auth_token, state, ctx)?;
         access.require(access.acl.reads_consul_raft())?;
     } else {
         access(&args.query.auth_token, state, ctx)?.require_management()?;
     }
-    Ok(body(&RaftConfigurationResponse {
+    Ok(request.reply(&RaftConfigurationResponse {
         servers: members(ctx).map(|server| raft_server(server, ctx)).collect(),
         index: 0,
     }))
@@ -65,7 +72,11 @@ pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
 }
 
 /// Operator.RaftRemovePeerByID. Consul's route may give an address instead.
-pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn raft_remove_peer(
+    request: &Call<'_, OperatorRaftRemovePeerById>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
     let RaftPeerRequest { id, address, write } = arguments(request)?;
     access(&write.auth_token, state, ctx)?.require_management()?;
     let peer = if id.is_empty() && !address.is_empty() {
@@ -94,8 +105,8 @@ pub(in crate::api) fn voters_without(peer: &ServerEntry, ctx: &Ctx) -> (usize, u
 }
 
 /// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
-pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: WriteOnly = arguments(request)?;
+pub(in crate::api) fn rotate_secret(request: &Call<'_, SecretRotate>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::default() })
 }
@@ -118,15 +129,23 @@ fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
 }
 
 /// Operator.RaftRemovePeerByAddress. Always fails, since the method has been removed.
-pub(in crate::api) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn raft_remove_peer_by_address(
+    request: &Call<'_, OperatorRaftRemovePeerByAddress>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
 }
 
 /// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
-pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RaftPeerRequest = arguments(request)?;
+pub(in crate::api) fn transfer_leadership(
+    request: &Call<'_, OperatorTransferLeadershipToPeer>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
         return Err(HandlerError::new(ErrorKind::NoLeader, with_status(503, NO_LEADER)));
@@ -149,7 +168,7 @@ pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, 
         ..LeadershipTransferResponse::default()
     };
     if noop {
-        return Ok(body(&response));
+        return Ok(request.reply(&response));
     }
     check_can_lead(wanted).map_err(|why| coded(400, format!("server {:?} cannot lead: {why}", wanted.id)))?;
     let result = ReplyResult::Body(response.to_shared());

@@ -6,18 +6,18 @@ use std::fmt;
 
 use ring::digest::{SHA256, digest};
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::secrets::{secret_bits, secret_uuid};
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::encryption::{DecryptError, VariableCipher};
 use crate::api::var::read::NO_KEY_RING;
-use crate::api::{Ctx, Request};
 use crate::state::State;
-use crate::wire::body::keyring::{RecoveryKeyResponse, RecoveryKeyWriteRequest};
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::keyring::RecoveryKeyResponse;
 use crate::wire::entry::Command;
 use crate::wire::entry::key::RecoveryRecord;
+use crate::wire::methods::{RecoveryKeyRead, RecoveryKeyStatus, RecoveryKeyWrite};
 
 const PREFIX: &str = "hfr1-";
 const KEY_BYTES: usize = 32;
@@ -112,25 +112,28 @@ fn is_unsaved(state: &State, ctx: &Ctx) -> bool {
     state.recovery().is_some_and(|it| !it.is_shown) && !ctx.server.gives_open_snapshots
 }
 
-/// Holdfast.RecoveryKeyRead.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, RecoveryKeyRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.query.auth_token, state, ctx)?.require_management()?;
     let (key, meta) = (required(state, ctx)?, query_meta(ctx, state.api_index().0));
-    Ok(body(&RecoveryKeyResponse { id: key.id(), key: key.to_text(), is_unsaved: is_unsaved(state, ctx), meta }))
+    Ok(request.reply(&RecoveryKeyResponse {
+        id: key.id(),
+        key: key.to_text(),
+        is_unsaved: is_unsaved(state, ctx),
+        meta,
+    }))
 }
 
 /// Holdfast.RecoveryKeyStatus. Only an administrator is told that nobody has seen the key.
-pub(in crate::api) fn status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn status(request: &Call<'_, RecoveryKeyStatus>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let is_administrator = access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
     let (is_unsaved, meta) = (is_administrator && is_unsaved(state, ctx), query_meta(ctx, state.api_index().0));
-    Ok(body(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
+    Ok(request.reply(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
 }
 
-/// Holdfast.RecoveryKeyWrite.
-pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RecoveryKeyWriteRequest = arguments(request)?;
+pub(in crate::api) fn write(request: &Call<'_, RecoveryKeyWrite>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
     let is_shown = !args.shown_id.is_empty();
     let key = if is_shown { required(state, ctx)? } else { RecoveryKey::generate(ctx) };

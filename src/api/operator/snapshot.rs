@@ -17,9 +17,10 @@ use crate::wire::archive::{Configuration, Envelope, Meta, Server, Tally};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, split_status};
+use crate::wire::methods::{OperatorSnapshotRestore, OperatorSnapshotSave};
 use crate::wire::msgpack::Msg;
 
-use crate::api::answer::{HandlerError, arguments, query_meta};
+use crate::api::answer::{Call, HandlerError, arguments, query_meta};
 use crate::api::auth::access::access;
 use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::outcome::StreamOutcome;
@@ -33,8 +34,7 @@ pub(crate) const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 /// Size of the largest archive that is held in memory whole.
 const KEPT_BYTES_MAX: u64 = 256 * 1024;
 
-/// Operator.SnapshotSave.
-pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
+pub(in crate::api) fn save(request: &Call<'_, OperatorSnapshotSave>, state: &State, ctx: &Ctx) -> StreamOutcome {
     download(request, state, ctx).unwrap_or_else(|failure| refuse(&failure))
 }
 
@@ -112,9 +112,9 @@ pub(crate) fn saved_history_bytes(ctx: &Ctx) -> u64 {
 }
 
 /// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
-pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
+pub(in crate::api) fn restore(request: &Call<'_, OperatorSnapshotRestore>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let allowed = || -> Result<(), HandlerError> {
-        let args: SnapshotRestoreRequest = arguments(request)?;
+        let args = request.arguments()?;
         check_served_here(&args.write.region, false, ctx)?;
         may_restore(&args, state, ctx)
     };

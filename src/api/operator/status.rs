@@ -12,50 +12,51 @@ use crate::base::time::format_duration;
 use crate::state::watch::WatchKey;
 use crate::state::{State, fnv};
 use crate::wire::body::node::{go_time, go_zero_time};
-use crate::wire::body::node_call::NodeSpecificRequest;
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::PAGES_ONLY;
 use crate::wire::body::status::{
-    DataFill, DataFillRequest, DataFillResponse, Member, NodeConnQueryResponse, RaftStatsResponse,
-    ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
+    DataFill, DataFillResponse, Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow,
+    ServersResponse,
 };
 use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::methods::{
+    HoldfastServers, RegionList, StatusHasNodeConn, StatusLeader, StatusMembers, StatusPeers, StatusPing,
+    StatusRaftStats,
+};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::has_field;
 use crate::wire::raft::KeyFile;
 
 use super::raft::{full_name, members as members_of};
-use crate::api::answer::{HandlerResult, arguments, body, query_meta};
+use crate::api::answer::{Call, HandlerResult, body, query_meta};
 use crate::api::auth::access::{Identity, access};
 use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::{Outcome, Park, Reply};
 use crate::api::portions;
-use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::api::{Ctx, ServerEntry, ServerStatus};
 
 /// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
 pub(crate) const NOMAD_BUILD: &str = "2.0.5";
 
-/// Status.Ping.
-pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
+pub(in crate::api) fn ping(request: &Call<'_, StatusPing>, _: &State, _: &Ctx) -> HandlerResult {
+    request.arguments()?;
     Ok(Outcome::Reply(Reply::default()))
 }
 
 /// Status.Leader: `ip:port`, empty when nobody is known to lead.
-pub(in crate::api) fn leader(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
+pub(in crate::api) fn leader(request: &Call<'_, StatusLeader>, _: &State, ctx: &Ctx) -> HandlerResult {
+    request.arguments()?;
     Ok(body(&ctx.leader_rpc_addr))
 }
 
 /// Status.Peers: `ip:port` of every member, with or without a vote.
-pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
-    Ok(body(&members_of(ctx).map(|server| server.rpc_addr.clone()).collect::<Vec<_>>()))
+pub(in crate::api) fn peers(request: &Call<'_, StatusPeers>, _: &State, ctx: &Ctx) -> HandlerResult {
+    request.arguments()?;
+    Ok(request.reply(&members_of(ctx).map(|server| server.rpc_addr.clone()).collect::<Vec<_>>()))
 }
 
 /// Status.Members. A caller that asks only for the places of the web page needs any token.
-pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn members(request: &Call<'_, StatusMembers>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let asks_for_pages = has_field(request.body, PAGES_ONLY) && matches!(access.identity, Identity::Token(_));
     access.require(access.acl.node_read() || asks_for_pages)?;
@@ -63,7 +64,7 @@ pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -
         member.tags.retain(|name, _| !asks_for_pages || matches!(&**name, "region" | "http_addr"));
         member
     };
-    Ok(body(&ServerMembersResponse {
+    Ok(request.reply(&ServerMembersResponse {
         server_name: ctx.server.name.clone(),
         server_region: ctx.server.region.clone(),
         server_dc: ctx.server.datacenter.clone(),
@@ -133,15 +134,19 @@ fn word(status: ServerStatus) -> &'static str {
 }
 
 /// Status.RaftStats. Like the metrics, it tells the size of the data without a token.
-pub(in crate::api) fn raft_stats(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: DataFillRequest = arguments(request)?;
+pub(in crate::api) fn raft_stats(request: &Call<'_, StatusRaftStats>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let last_contact = match ctx.last_contact {
         _ if ctx.is_leader => "0".to_owned(),
         Duration::MAX => "never".to_owned(),
         since => format_duration(since),
     };
     let raft = RaftStatsResponse { last_contact, last_term: ctx.raft.last_term, last_index: ctx.raft.last_index };
-    Ok(if args.wants_data { body(&DataFillResponse { data: Some(data_fill(state, ctx)), raft }) } else { body(&raft) })
+    Ok(if args.wants_data {
+        request.reply(&DataFillResponse { data: Some(data_fill(state, ctx)), raft })
+    } else {
+        body(&raft)
+    })
 }
 
 /// Returns the size of the data, and its room at the member that has least memory.
@@ -152,12 +157,12 @@ pub(crate) fn data_fill(state: &State, ctx: &Ctx) -> DataFill {
 }
 
 /// Status.HasNodeConn, which other servers ask when a call for a node came to them (R1.61).
-pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    let args: NodeSpecificRequest = arguments(request)?;
+pub(in crate::api) fn has_node_conn(request: &Call<'_, StatusHasNodeConn>, _: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     if args.node_id.is_empty() {
         return Err("Must provide the NodeID".into());
     }
-    Ok(body(&NodeConnQueryResponse {
+    Ok(request.reply(&NodeConnQueryResponse {
         connected: ctx.node_conn_established.is_some(),
         established: ctx.node_conn_established.map_or_else(go_zero_time, |at| go_time(at.unix_nanos())),
         meta: query_meta(ctx, 0),
@@ -166,8 +171,8 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 
 /// Holdfast.Servers: the servers and the leader, for clients that choose among servers. A caller that presents the hash
 /// of the current list is parked until the list changes, so that nobody has to poll.
-pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ServersRequest = arguments(request)?;
+pub(in crate::api) fn servers(request: &Call<'_, HoldfastServers>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
     // The state of a follower without its database is stalled, although its links work. While nobody leads, that is
     // true of every server, and stale reads are the best that callers can get.
@@ -204,13 +209,13 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     if !args.challenge.is_empty() && !ctx.server.gossip_secret.0.is_empty() {
         reply.proof = gossip_proof(&ctx.server.gossip_secret, &args.challenge, &reply.cluster);
     }
-    let Some(generation) = generation else { return Ok(body(&reply)) };
+    let Some(generation) = generation else { return Ok(request.reply(&reply)) };
     let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
     let asked = Some(&*args.enrolment).filter(|start| !start.is_empty());
     let row = asked.and_then(|start| state.enrolments_from(start).next().filter(|row| row.id.starts_with(start)));
     let holder =
         row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone()).unwrap_or_default();
-    Ok(body(&ServersResponse { generation, voters, holder, index: state.api_index().0, ..reply }))
+    Ok(request.reply(&ServersResponse { generation, voters, holder, index: state.api_index().0, ..reply }))
 }
 
 /// Returns the proof of a gossip key for an agent. Its text differs from those that servers sign for each other.
@@ -220,7 +225,7 @@ pub(crate) fn gossip_proof(secret: &KeyFile, challenge: &str, cluster: &str) -> 
 }
 
 /// Region.List: a bare list of names.
-pub(in crate::api) fn regions(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
-    Ok(body(&ctx.server.regions))
+pub(in crate::api) fn regions(request: &Call<'_, RegionList>, _: &State, ctx: &Ctx) -> HandlerResult {
+    request.arguments()?;
+    Ok(request.reply(&ctx.server.regions))
 }

@@ -1,6 +1,6 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, stored};
+use crate::api::answer::{Call, HandlerError, HandlerResult, body, coded, stored};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::methods::Row;
@@ -15,20 +15,18 @@ use crate::state::node::Node;
 use crate::state::service::ServiceUsage;
 use crate::state::service::catalog::{BATCH_INSTANCES_MAX, FIRST_INSTANCES_MAX, Plan};
 use crate::state::{ApplyResult, State};
-use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
+use crate::wire::body::agentless::{BatchRequest, DeregisterRequest, RegisterRequest};
+use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::entry::Command;
-use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogStep};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
-use crate::wire_structs;
+use crate::wire::methods::{CatalogBatch, CatalogDeregister, CatalogRegister};
 
 use super::delete::misdirected;
 use super::published::publishes;
 use super::write::NAMESPACE_MAX;
 
-pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
-pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
-pub(crate) const CATALOG_BATCH: &str = "Holdfast.CatalogBatch";
 /// Maximum number of changes in a batch, and its size in bytes.
 pub(crate) const BATCH_STEPS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
@@ -44,33 +42,8 @@ const CHECKS_MAX: usize = 128;
 /// Maximum size of the JSON that defines a check, in bytes.
 const DEFINITION_BYTES_MAX: usize = 2048;
 
-wire_structs! {
-    /// Arguments of Holdfast.CatalogRegister. The servers set the datacenter.
-    pub struct RegisterRequest {
-        /// For each check, its definition as a JSON object, or an empty text.
-        definitions: Vec<String> = "Definitions",
-        ..registration: CatalogRegistration,
-        ..write: WriteRequest,
-    }
-
-    /// Arguments of Holdfast.CatalogBatch.
-    pub struct BatchRequest {
-        steps: Vec<CatalogStep> = "Steps",
-        ..write: WriteRequest,
-    }
-
-    /// Arguments of Holdfast.CatalogDeregister.
-    pub struct DeregisterRequest {
-        /// Whether the caller has sent the token itself, which the removal of an agent's node needs.
-        has_own_token: bool = "OwnToken",
-        ..removal: CatalogRemoval,
-        ..write: WriteRequest,
-    }
-}
-
-/// Holdfast.CatalogRegister.
-pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let RegisterRequest { definitions, registration: mut new, write } = arguments(request)?;
+pub(in crate::api) fn register(request: &Call<'_, CatalogRegister>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let RegisterRequest { definitions, registration: mut new, write } = request.arguments()?;
     let (access, namespace) = (consul_access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     // A registration under the ID of another node renames that one.
     let is_own = state.agentless_node(&new.node).is_some_and(|it| it.consul_id().eq_ignore_ascii_case(&new.node_id));
@@ -132,8 +105,8 @@ fn prepare(
 }
 
 /// Holdfast.CatalogBatch. A removal concerns only nodes without an agent.
-pub(in crate::api) fn batch(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let BatchRequest { mut steps, write } = arguments(request)?;
+pub(in crate::api) fn batch(request: &Call<'_, CatalogBatch>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let BatchRequest { mut steps, write } = request.arguments()?;
     consul_access(&write.auth_token, state, ctx)?.require_management()?;
     require_place(request, ctx)?;
     if steps.len() > BATCH_STEPS_MAX || request.body.len() > BATCH_BYTES_MAX {
@@ -164,8 +137,8 @@ fn full(namespace: &str) -> HandlerError {
 }
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
-pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let DeregisterRequest { has_own_token, mut removal, write } = arguments(request)?;
+pub(in crate::api) fn deregister(request: &Call<'_, CatalogDeregister>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let DeregisterRequest { has_own_token, mut removal, write } = request.arguments()?;
     let access = consul_access(&write.auth_token, state, ctx)?;
     admit_by_name(request, &access, &removal.node, state, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, namespace_or_default};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 use crate::base::service::{names_node, service_of_long_id};
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
@@ -15,10 +15,11 @@ use crate::state::service::{Instance, NOT_FOUND};
 use crate::wire::body::service::ServiceDeleteRequest;
 use crate::wire::entry::Command;
 use crate::wire::entry::service::InstanceName;
+use crate::wire::methods::ServiceDeleteById;
 
 /// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ServiceDeleteRequest = arguments(request)?;
+pub(in crate::api) fn delete(request: &Call<'_, ServiceDeleteById>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     let namespace = namespace_or_default(&args.write.namespace);
     let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_part, namespace_or_default};
 use crate::api::auth::access::{Authorization, access, page_access};
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
@@ -23,10 +23,11 @@ use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::service::health::{ServiceHealth, ServiceHealthResponse};
 use crate::wire::body::service::{
-    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
-    ServiceSummariesResponse, ServiceSummary,
+    NamespaceServices, ServiceInstancesRequest, ServiceListResponse, ServiceStub, ServiceSummariesResponse,
+    ServiceSummary,
 };
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
+use crate::wire::methods::{self, NodeChecks, ServiceGetService, ServiceInstances, ServiceList, ServiceSummaries};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 use crate::wire::patch::{has_field, text_at};
 
@@ -144,8 +145,8 @@ fn takes_json(request: &Request<'_>, rows: usize) -> bool {
 }
 
 /// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, ServiceList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let reader = Reader::new(access(&args.query.auth_token, state, ctx)?, "", &args.query, (state, ctx))?;
     let stub = |service: &Service| ServiceStub {
         service_name: copy(&service.name),
@@ -162,15 +163,15 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             namespace: namespace.to_owned(),
             services: services.into_iter().map(stub).collect(),
         });
-        Ok(body(&ServiceListResponse { services: all.collect(), meta }))
+        Ok(request.reply(&ServiceListResponse { services: all.collect(), meta }))
     })
 }
 
 /// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
 ///
 /// The lookup omits an instance whose host name did not resolve, because CoreDNS drops a service that has a host name.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ServiceByNameRequest = arguments(request)?;
+pub(in crate::api) fn get(request: &Call<'_, ServiceGetService>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let reader = Reader::new(access, &args.service_name, &args.query, (state, ctx))?;
     let (filter, choice) = (page::filter(&args.query, ctx)?, Choice::parse(&args.choose)?);
@@ -224,9 +225,8 @@ pub(crate) fn listing_right(token: &str, state: &State, ctx: &Ctx) -> impl Fn(&S
     }
 }
 
-/// Holdfast.ServiceInstances.
-pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
+pub(in crate::api) fn instances(request: &Call<'_, ServiceInstances>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ServiceInstancesRequest { service_name, node_id, query } = request.arguments()?;
     let access = page_access(request, &query.auth_token, state, ctx)?;
     let reader = Reader::new(access, &service_name, &query, (state, ctx))?;
     let filter = page::filter(&query, ctx)?;
@@ -268,19 +268,18 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
 }
 
 /// Holdfast.NodeChecks. An unknown node has none.
-pub(in crate::api) fn node_checks(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let NodeSpecificRequest { node_id, query, .. } = arguments(request)?;
+pub(in crate::api) fn node_checks(request: &Call<'_, NodeChecks>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let NodeSpecificRequest { node_id, query, .. } = request.arguments()?;
     let access = page_access(request, &query.auth_token, state, ctx)?;
     access.require(may_see(&node_id, &access.acl, state))?;
     let reader = Reader { query: &query, state, access, namespace: "", consul_namespace: None };
     reader.blocking(request, ctx, &Scope::node(&node_id), |meta| {
-        Ok(body(&NodeChecksResponse { health: node_health(&node_id, &reader.access.acl, state), meta }))
+        Ok(request.reply(&NodeChecksResponse { health: node_health(&node_id, &reader.access.acl, state), meta }))
     })
 }
 
-/// Holdfast.ServiceSummaries.
-pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let GenericRequest { query } = arguments(request)?;
+pub(in crate::api) fn summaries(request: &Call<'_, ServiceSummaries>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = request.arguments()?;
     let reader = Reader::new(page_access(request, &query.auth_token, state, ctx)?, "", &query, (state, ctx))?;
     let filter = page::filter(&query, ctx)?;
     let key_of = |service: &Service| service_key(&service.namespace, &service.name);
@@ -291,13 +290,12 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
         let rows = rows.filter_map(|service| reader.seen(service));
         let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(&next)));
-        Ok(body(&ServiceSummariesResponse { services: rows.iter().map(|row| summary(row)).collect(), meta }))
+        Ok(request.reply(&ServiceSummariesResponse { services: rows.iter().map(|row| summary(row)).collect(), meta }))
     })
 }
 
-/// Holdfast.ServiceHealth.
-pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let GenericRequest { query } = arguments(request)?;
+pub(in crate::api) fn health(request: &Call<'_, methods::ServiceHealth>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = request.arguments()?;
     let reader = Reader::new(page_access(request, &query.auth_token, state, ctx)?, "", &query, (state, ctx))?;
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |meta| {
         // An empty namespace counts too, so that the flag says nothing about services that the caller may not read.
@@ -307,7 +305,7 @@ pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace)) {
             reader.seen(service).iter().for_each(|service| health.add(&counted(service)));
         }
-        Ok(body(&ServiceHealthResponse { health, meta }))
+        Ok(request.reply(&ServiceHealthResponse { health, meta }))
     })
 }
 

@@ -18,13 +18,14 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::service::{Instance, ServiceUsage};
 use crate::state::weight::Row;
-use crate::wire::body::node_agent::{PUBLISH_PART, PublishedChecks, RegisteredService};
+use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::class::ErrorKind;
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
+use crate::wire::methods::{self};
 
 pub(crate) use super::published::instance_id;
 use super::published::{keep_last_address, own_rights, printable_reason, publishes, spec_of, vacated};
@@ -83,7 +84,10 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let node = state.node(&node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
-    let (is_part, stored_revision) = (request.method == PUBLISH_PART, state.services_revision(&node.id));
+    let (is_part, stored_revision) = (
+        crate::api::methods::Row::of(request.method).is(methods::ServicePublishPart),
+        state.services_revision(&node.id),
+    );
     let stored = match is_part {
         true => covered_by_part(&covered, node, state, ctx)?,
         false => state.instances_on(&node.id).map(Arc::as_ref).collect(),

@@ -9,7 +9,7 @@ use super::*;
 use crate::api::enrolment::authority::new_authority;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::certificate::{enrolment_id, key_pair, new_key, signing_request, sponsorship};
-use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolmentListResponse, IssuedCertificate, RENEW, RenewRequest};
+use crate::wire::enrolment::{EnrolRequest, EnrolmentListResponse, IssuedCertificate, RenewRequest};
 use crate::wire::entry::enrolment::{EnrolledRole, JoinTokenRecord};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Bytes;
@@ -56,12 +56,15 @@ fn request(key: &str, secret: &str, name: &str, (id, node_secret): (&str, &str))
 
 fn enrol(world: &mut World, request: &EnrolRequest) -> CallResult {
     world.ctx.seed += 1;
-    world.call_bytes(ENROL, &request.to_bytes())
+    world.call_bytes("Holdfast.Enrol", &request.to_bytes())
 }
 
 fn renew(world: &mut World, key: &str) -> CallResult {
     let (signing_request, hosts) = (Bytes(signing_request(key).unwrap()), vec!["server.global.nomad".to_owned()]);
-    world.call_bytes(RENEW, &RenewRequest { signing_request, hosts, ..RenewRequest::default() }.to_bytes())
+    world.call_bytes(
+        "Holdfast.EnrolmentRenew",
+        &RenewRequest { signing_request, hosts, ..RenewRequest::default() }.to_bytes(),
+    )
 }
 
 /// Enrols an agent for [`NODE`], and makes the caller's connection one with its certificate. Returns its key.

@@ -20,7 +20,6 @@ use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::*;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
-const PUBLISH: &str = "Holdfast.ServicePublish";
 const GET: &str = "ServiceRegistration.GetService";
 const LIST: &str = "ServiceRegistration.List";
 const DELETE: &str = "ServiceRegistration.DeleteByID";
@@ -70,7 +69,7 @@ impl World {
             write: WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() },
             ..ServicePublishRequest::default()
         };
-        self.call_bytes(PUBLISH, &request.to_bytes()).body()
+        self.call_bytes("Holdfast.ServicePublish", &request.to_bytes()).body()
     }
 
     /// Publishes instances that must all be accepted. Returns whether that wrote an entry.
@@ -245,7 +244,7 @@ fn only_the_node_itself_publishes() {
         (NODE, ROOT, DENIED),
         (NOBODY, SECRET, "node not found"),
     ] {
-        assert_eq!(world.call_as(token, PUBLISH, &[("NodeID", text(node))]).error(), error);
+        assert_eq!(world.call_as(token, "Holdfast.ServicePublish", &[("NodeID", text(node))]).error(), error);
     }
 }
 
@@ -433,7 +432,7 @@ fn a_new_token_of_the_node_must_publish_the_instances_of_its_files() {
         let (id, token, service) = ("db".to_owned(), ROOT.to_owned(), service("db", 1, &[]));
         let registered = vec![RegisteredService { id, token, is_of_file, service, ..Default::default() }];
         let request = ServicePublishRequest { registered, new_token: Some(narrow.clone()), ..request };
-        let reply = world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>();
+        let reply = world.call_bytes("Holdfast.ServicePublish", &request.to_bytes()).body::<ServicePublishResponse>();
         assert_eq!(reply.token_refusal.unwrap().contains("lacks the permission"), is_of_file);
     }
 }
@@ -453,7 +452,7 @@ fn an_instance_of_a_file_keeps_its_address_until_its_restarted_agent_has_one() {
         let service = PublishedService { address: address.into(), passing, ..service("web", 1, &[]) };
         let one = RegisteredService { id: "web".into(), extras, is_of_file: true, service, ..Default::default() };
         let request = ServicePublishRequest { registered: vec![one], ..request };
-        world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>();
+        world.call_bytes("Holdfast.ServicePublish", &request.to_bytes()).body::<ServicePublishResponse>();
         assert_eq!(world.web(&[]).services.iter().map(|it| &*it.address).collect::<Vec<_>>(), listed, "{host}");
     }
 }

@@ -8,12 +8,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, namespace_or_default};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::list::page;
 use crate::api::memory::check_list;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
@@ -22,12 +22,12 @@ use crate::state::var::Var;
 use crate::state::var::history::losses::Point;
 use crate::state::var::history::{Content, VarHistory, Version};
 use crate::state::watch::WatchKey;
-use crate::wire::body::query::GenericRequest;
 use crate::wire::body::var::history::{
-    CHANGED, CREATED, DELETED, DeletedListResponse, DeletedVariable, EraseRequest, HistoryRequest, HistoryResponse,
-    NEWEST_FIRST, VariableHistory, VariableVersion, VersionRequest,
+    CHANGED, CREATED, DELETED, DeletedListResponse, DeletedVariable, EraseRequest, HistoryResponse, NEWEST_FIRST,
+    VariableHistory, VariableVersion,
 };
 use crate::wire::entry::Command;
+use crate::wire::methods::{self, VariableHistoryErase, VariablesDeleted};
 use crate::wire::msgpack::{Fields, Msg};
 use crate::wire::patch::has_field;
 
@@ -81,8 +81,8 @@ fn reply_index(state: &State) -> Index {
 }
 
 /// Holdfast.VariableHistory. The names of items are shown only with the capability `history`.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: HistoryRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, methods::VariableHistory>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
@@ -114,7 +114,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             restored: restore.index,
             restored_time: restore.date,
         };
-        Ok(body(&HistoryResponse { history, meta }))
+        Ok(request.reply(&HistoryResponse { history, meta }))
     })
 }
 
@@ -157,9 +157,8 @@ fn describe(version: &Version, items: Option<(&Items, &Items)>) -> VariableVersi
     row
 }
 
-/// Holdfast.VariableVersion.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: VersionRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, methods::VariableVersion>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, path, VarCapability::History))?;
@@ -181,8 +180,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 }
 
 /// Holdfast.VariablesDeleted: the deleted variables that the caller could bring back.
-pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list_deleted(request: &Call<'_, VariablesDeleted>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (query, namespace) = (&args.query, namespace_or_default(&args.query.namespace));
     let access = access(&query.auth_token, state, ctx)?;
     let filter = page::filter(query, ctx)?;
@@ -202,7 +201,7 @@ pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &C
         };
         check_list(deleted.iter().map(|row| row.path.len() + row.author.len()), state, ctx)?;
         meta.next_token = next.map_or_else(String::new, |row| format!("{}.{}", row.namespace, row.path));
-        Ok(body(&DeletedListResponse { deleted, meta }))
+        Ok(request.reply(&DeletedListResponse { deleted, meta }))
     })
 }
 
@@ -237,8 +236,8 @@ fn deletion(row: &VarHistory) -> Option<DeletedVariable> {
 }
 
 /// Holdfast.VariableHistoryErase. For a prefix, the caller's rules must allow it alike for every path below.
-pub(in crate::api) fn erase(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let EraseRequest { path, recursive: is_prefix, write } = arguments(request)?;
+pub(in crate::api) fn erase(request: &Call<'_, VariableHistoryErase>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let EraseRequest { path, recursive: is_prefix, write } = request.arguments()?;
     let namespace = namespace_or_default(&write.namespace).to_owned();
     let access = access(&write.auth_token, state, ctx)?;
     let allows = |capability| match is_prefix {

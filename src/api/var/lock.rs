@@ -10,32 +10,29 @@ use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
-use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::{
-    FencesForgetRequest, LockBreakRequest, LockListResponse, LockReadRequest, LockReadResponse, LockStub,
-    VariablesRenewLockRequest,
-};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::var::{LockListResponse, LockReadResponse, LockStub};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
+use crate::wire::methods::{FencesForget, LockBreak, LockList, LockRead, VariablesRenewLock};
 use crate::wire::msgpack::Msg;
 
 use super::check::errors;
 use super::read::{LockView, changes_of, changes_under, first_key, push_metadata, reply, spans, token_of};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, namespace_or_default};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_part, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::auth::node::same_secret;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::outcome::{Finish, Outcome, Redacted};
-use crate::api::{Ctx, Request};
 
 /// Error texts for missing arguments.
 pub(super) const MISSING_PATH: &str = "missing path";
 const MISSING_LOCK_ID: &str = "missing lock ID";
 
-/// Variables.RenewLock.
-pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: VariablesRenewLockRequest = arguments(request)?;
+pub(in crate::api) fn renew_lock(request: &Call<'_, VariablesRenewLock>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let namespace = namespace_or_default(&args.write.namespace);
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::Write))?;
@@ -92,8 +89,8 @@ fn stub(var: &Var, state: &State) -> Option<LockStub> {
 }
 
 /// Holdfast.LockList (R8.10): locks that are held.
-pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn lock_list(request: &Call<'_, LockList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
     let access = access(&query.auth_token, state, ctx)?;
@@ -103,7 +100,7 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
         let (locks, next) = page_of(state, ctx, query, &access.acl, filter.as_ref())?;
         meta.next_token = next;
-        Ok(body(&LockListResponse { locks, meta }))
+        Ok(request.reply(&LockListResponse { locks, meta }))
     })
 }
 
@@ -133,8 +130,8 @@ fn page_of(
 }
 
 /// Holdfast.LockRead (R8.10). A blocking query on a missing variable wakes when the variable is created.
-pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: LockReadRequest = arguments(request)?;
+pub(in crate::api) fn lock_read(request: &Call<'_, LockRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let namespace = namespace_or_default(&args.query.namespace);
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::LockRead))?;
@@ -146,13 +143,13 @@ pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx)
     let keys = || vec![WatchKey::var(namespace, &args.path)];
     blocking_on_part(request, ctx, &args.query, changes, keys, |meta| {
         let lock = var.and_then(|var| stub(var, state)).map(|lock| LockStub { waiters: ctx.lock_waiters, ..lock });
-        Ok(body(&LockReadResponse { lock, meta }))
+        Ok(request.reply(&LockReadResponse { lock, meta }))
     })
 }
 
 /// Holdfast.LockBreak (R8.10). Requires the permission to delete the variable.
-pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: LockBreakRequest = arguments(request)?;
+pub(in crate::api) fn lock_break(request: &Call<'_, LockBreak>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(&namespace, &args.path, VarCapability::Destroy))?;
@@ -164,8 +161,8 @@ pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx
 
 /// Holdfast.FencesForget: drops the fences of deleted variables, once an operator asserts that no older writers remain.
 /// This is the remedy when a fence was written that no lock will ever reach.
-pub(in crate::api) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: FencesForgetRequest = arguments(request)?;
+pub(in crate::api) fn fences_forget(request: &Call<'_, FencesForget>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     access.require(access.acl.operator_write())?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();

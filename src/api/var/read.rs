@@ -15,22 +15,22 @@ use crate::state::secret::copies::Holder;
 use crate::state::table::Span;
 use crate::state::var::{Var, VarLock};
 use crate::state::watch::WatchKey;
-use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
-use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::class::ErrorKind;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON, LockJson, VarJson};
+use crate::wire::methods::{VariablesList, VariablesRead};
 use crate::wire::msgpack::{Encoder, Fields, shared};
 use crate::wire::patch::has_field;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, namespace_or_default};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_part, namespace_or_default};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::stored::reveal;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
-use crate::api::{Ctx, Request};
 
 /// The error while this server has none of the key ring's keys.
 pub(in crate::api) const NO_KEY_RING: HandlerError =
@@ -95,8 +95,8 @@ fn visible_lock_id(var: &Var, acl: &Acl, state: &State, ctx: &Ctx) -> Result<Opt
 }
 
 /// Variables.Read. A blocking query on a missing variable wakes when the variable is created.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: VariablesReadRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, VariablesRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
     let access = access(&args.query.auth_token, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
@@ -117,9 +117,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     })
 }
 
-/// Variables.List.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn list(request: &Call<'_, VariablesList>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
     let access = access(&query.auth_token, state, ctx)?;

@@ -10,20 +10,21 @@ use std::time::Duration;
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::{ApplyResult, State};
-use crate::wire::body::var::{TxnRequest, Variable, VariableLock, VariablesApplyRequest};
+use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest};
 use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
+use crate::wire::methods::{VariablesApply, VariablesTxn};
 use crate::wire::msgpack::{Msg, owned};
 
 use super::check::{MAX_OWNER_BYTES, check, or_default};
 use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, open, push_metadata, push_var, reply};
-use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, malformed, namespace_or_default, stored};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded, malformed, namespace_or_default, stored};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::lock_id;
 use crate::api::outcome::{Finish, Outcome, Queue, Resolved, VarFinish};
-use crate::api::{Ctx, Request};
 
 /// The longest wait for one's turn at a lock.
 const MAX_LOCK_WAIT: Duration = Duration::from_secs(300);
@@ -43,9 +44,8 @@ const REDACTED: &str = "conflict-redacted";
 /// Result of a valid write that was not applied because another write of the same call was refused.
 const SKIPPED: &str = "skipped";
 
-/// Variables.Apply.
-pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let mut args: VariablesApplyRequest = arguments(request)?;
+pub(in crate::api) fn apply(request: &Call<'_, VariablesApply>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let mut args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     if request.last_run {
         args.wait_time = 0;
@@ -278,8 +278,8 @@ fn conflict(outcome: &VarOutcome, finish: &VarFinish, state: &State, ctx: &Ctx) 
 }
 
 /// Holdfast.VariablesTxn (R8.29).
-pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: TxnRequest = arguments(request)?;
+pub(in crate::api) fn txn(request: &Call<'_, VariablesTxn>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.write.auth_token, state, ctx)?;
     if args.ops.is_empty() {
         return Err(coded(400, "no writes were given"));

@@ -14,7 +14,8 @@ use crate::client::TlsSettings;
 use crate::console::web::{self, Endpoint, HttpResponse};
 use crate::console::{Context, Failure};
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::status::{Member, ServerMembersResponse};
+use crate::wire::body::status::Member;
+use crate::wire::methods::{self};
 
 /// The route that reports conditions of both severities. It needs no token.
 const PATH: &str = "/v1/agent/health";
@@ -58,7 +59,7 @@ pub(crate) fn ports(context: &Context, given: &[String]) -> Result<Vec<HealthPor
 fn discover(context: &Context, servers: &[&str]) -> Result<Vec<String>, Failure> {
     let unknown = |why: String| Failure::Other(format!("{why}: give the HTTP addresses to --health"));
     let client = context.client();
-    let reply: ServerMembersResponse = match client.call("Status.Members", &GenericRequest { query: context.query() }) {
+    let reply = match client.invoke(methods::StatusMembers, &GenericRequest { query: context.query() }) {
         Err(error) if is_denied(&error) => {
             return Err(unknown("the token lacks node:read, which is needed to list the servers".to_owned()));
         }

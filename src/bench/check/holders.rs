@@ -16,6 +16,7 @@ use crate::wire::body::var::{
     VariablesRenewLockResponse,
 };
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self};
 
 /// Holders that contend for the same lock.
 const HOLDERS_A_LOCK: usize = 2;
@@ -76,7 +77,7 @@ impl Claim {
         let var = Some(self.variable(VariableLock { id: self.id.clone(), ..VariableLock::default() }));
         let (op, write) = ("lock-release".to_owned(), worker.shared.write.clone());
         let request = VariablesApplyRequest { op, var, write, ..VariablesApplyRequest::default() };
-        worker.caller.call_without_session("Variables.Apply", &request)
+        worker.caller.call_without_session(methods::VariablesApply, &request)
     }
 
     fn variable(&self, lock: VariableLock) -> Variable {
@@ -108,7 +109,7 @@ impl Claim {
             let request = VariablesRenewLockRequest { path, lock_id, write };
             worker
                 .caller
-                .call_without_session("Variables.RenewLock", &request)
+                .call_without_session(methods::VariablesRenewLock, &request)
                 .map(|_: VariablesRenewLockResponse| true)
         } else {
             self.send_release(worker).map(|reply| reply.result == "ok")

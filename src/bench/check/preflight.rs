@@ -11,6 +11,7 @@ use crate::console::{Failure, log_line};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
+use crate::wire::methods::{self};
 
 /// The TTL of the locks unless `--lock-ttl` is given: the default of `locks.min_ttl`.
 const DEFAULT_LOCK_TTL: Duration = Duration::from_secs(10);
@@ -85,7 +86,7 @@ pub(crate) fn may_write(worker: &Worker, params: &CheckLoad, notes: &mut Vec<Str
 /// Returns a note if the cluster has more servers than the run has addresses.
 pub(crate) fn unlisted_servers(worker: &Worker, settings: &Settings) -> Option<String> {
     let query = QueryOptions { allow_stale: true, ..worker.shared.query.clone() };
-    let peers: Vec<String> = worker.caller.call("Status.Peers", &GenericRequest { query }).ok()?;
+    let peers: Vec<String> = worker.caller.invoke(methods::StatusPeers, &GenericRequest { query }).ok()?;
     let (servers, given) = (peers.len(), settings.addresses().len());
     (given < servers)
         .then(|| format!("the cluster has {servers} servers, but --address names {given}: name all to check each"))

@@ -9,6 +9,7 @@ use crate::bench::check::worker::Worker;
 use crate::client;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{VariablesListResponse, VariablesReadRequest, VariablesReadResponse};
+use crate::wire::methods::{self};
 
 /// Time for which a blocking query waits. It is long enough to tell a missed change from a slow server.
 pub(crate) const WAIT: Duration = Duration::from_secs(4);
@@ -70,11 +71,11 @@ fn query(worker: &mut Worker, kind: Kind, key: &str, base: Option<u64>, wait: Du
 fn send(worker: &Worker, kind: Kind, key: &str, query: QueryOptions) -> Result<(u64, Vec<u64>), client::Error> {
     if kind == Kind::Watch {
         let request = VariablesReadRequest { path: key.to_owned(), query };
-        let reply: VariablesReadResponse = worker.query("Variables.Read", &request)?;
+        let reply: VariablesReadResponse = worker.query(methods::VariablesRead, &request)?;
         Ok((reply.meta.index, reply.data.iter().map(|var| var.modify_index).collect()))
     } else {
         let request = GenericRequest { query: QueryOptions { prefix: key.to_owned(), ..query } };
-        let reply: VariablesListResponse = worker.query("Variables.List", &request)?;
+        let reply: VariablesListResponse = worker.query(methods::VariablesList, &request)?;
         Ok((reply.meta.index, reply.data.iter().map(|var| var.modify_index).collect()))
     }
 }

@@ -17,6 +17,7 @@ use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::var::{
     Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
 };
+use crate::wire::methods::{self, Unary};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::patch::{Patch, patched};
 
@@ -37,18 +38,26 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    pub(crate) fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, client::Error> {
+    pub(crate) fn invoke<M: Unary>(&self, method: M, request: &M::Request) -> Result<M::Reply, client::Error> {
+        self.call(method, request)
+    }
+
+    fn call<M: Unary>(&self, _: M, request: &impl Msg) -> Result<M::Reply, client::Error> {
         match self {
-            Caller::Plain(client) => client.call_once(method, request),
-            Caller::Library(client) => client.call(method, request),
-            Caller::Session(session) => session.call(method, request),
+            Caller::Plain(client) => client.call_once(M::NAME, request),
+            Caller::Library(client) => client.call(M::NAME, request),
+            Caller::Session(session) => session.call(M::NAME, request),
         }
     }
 
     /// Makes a call outside the session, as the library does to renew or release a lock.
-    pub(crate) fn call_without_session<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, client::Error> {
+    pub(crate) fn call_without_session<M: Unary>(
+        &self,
+        method: M,
+        request: &M::Request,
+    ) -> Result<M::Reply, client::Error> {
         match self {
-            Caller::Session(session) => session.client().call(method, request),
+            Caller::Session(session) => session.client().invoke(method, request),
             _ => self.call(method, request),
         }
     }
@@ -218,11 +227,11 @@ impl Worker {
     pub(crate) fn read(&self, key: &str) -> Result<Option<Variable>, client::Error> {
         let query = QueryOptions { allow_stale: self.consistency == Consistency::Stale, ..self.shared.query.clone() };
         let request = VariablesReadRequest { path: key.to_owned(), query };
-        self.query("Variables.Read", &request).map(|reply: VariablesReadResponse| reply.data)
+        self.query(methods::VariablesRead, &request).map(|reply: VariablesReadResponse| reply.data)
     }
 
     /// Makes a call that reads, and marks it as consistent if this worker's reads are.
-    pub(crate) fn query<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, client::Error> {
+    pub(crate) fn query<M: Unary>(&self, method: M, request: &M::Request) -> Result<M::Reply, client::Error> {
         let mut body = request.to_bytes();
         if self.consistency == Consistency::Consistent {
             body = patched(&body, &Patch { consistent: true, ..Patch::default() })
@@ -261,7 +270,7 @@ impl Worker {
     pub(crate) fn apply(&self, op: &str, var: Variable) -> Result<VariablesApplyResponse, client::Error> {
         let (op, write) = (op.to_owned(), self.shared.write.clone());
         let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
-        self.caller.call("Variables.Apply", &request)
+        self.caller.invoke(methods::VariablesApply, &request)
     }
 
     /// Makes and records a write. Returns its index if it was acknowledged.

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use crate::cli::{Context, web};
 use crate::client::Client;
 use crate::wire::body::agent::MonitorRequest;
-use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::json::to_json;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::streaming::StreamErrWrapper;
 
@@ -19,15 +19,15 @@ use super::bundle::{Content, FILE_BYTES_MAX, Item};
 const ROWS_MAX: i32 = 2_000;
 /// The cluster-wide queries: file name, method, whether the leader must answer, and namespace.
 const OF_CLUSTER: [(&str, &str, bool, &str); 9] = [
-    ("members", "Status.Members", false, ""),
-    ("leader", "Status.Leader", false, ""),
-    ("regions", "Region.List", false, ""),
-    ("raft-configuration", "Operator.RaftGetConfiguration", false, ""),
-    ("autopilot-health", "Operator.ServerHealth", true, ""),
-    ("autopilot-configuration", "Operator.AutopilotGetConfiguration", false, ""),
-    ("locks", "Holdfast.LockList", false, "*"),
-    ("sessions", "Session.List", false, ""),
-    ("nodes", "Node.List", false, ""),
+    ("members", methods::StatusMembers::NAME, false, ""),
+    ("leader", methods::StatusLeader::NAME, false, ""),
+    ("regions", methods::RegionList::NAME, false, ""),
+    ("raft-configuration", methods::OperatorRaftGetConfiguration::NAME, false, ""),
+    ("autopilot-health", methods::OperatorServerHealth::NAME, true, ""),
+    ("autopilot-configuration", methods::OperatorAutopilotGetConfiguration::NAME, false, ""),
+    ("locks", methods::LockList::NAME, false, "*"),
+    ("sessions", methods::SessionList::NAME, false, ""),
+    ("nodes", methods::NodeList::NAME, false, ""),
 ];
 
 /// A server to collect from.
@@ -82,17 +82,21 @@ pub(super) fn server(context: &Context, client: &Client, target: &Target, listen
         item(&format!("metrics-{when}.{end}"), &source, web_text(context, target, secure, &path))
     };
     let fetch = |method: &str| call(client, method, context.query());
-    let mut items = vec![item("agent-self.json", "Holdfast.AgentSelf", configuration.map(Content::Json))];
-    items.push(item("connections.json", "Holdfast.Connections", fetch("Holdfast.Connections")));
-    items.push(item("raft-begin.json", "Status.RaftStats", fetch("Status.RaftStats")));
+    let mut items = vec![item("agent-self.json", methods::AgentSelf::NAME, configuration.map(Content::Json))];
+    items.push(item("connections.json", methods::HoldfastConnections::NAME, fetch(methods::HoldfastConnections::NAME)));
+    items.push(item("raft-begin.json", methods::StatusRaftStats::NAME, fetch(methods::StatusRaftStats::NAME)));
     items.push(json_of_text(metrics("begin", "", "json")));
     items.push(metrics("begin", "?format=prometheus", "prom"));
-    items.push(item("log.txt", "Agent.Monitor", log(client, context, target, listening).map(Content::Text)));
+    items.push(item(
+        "log.txt",
+        methods::AgentMonitor::NAME,
+        log(client, context, target, listening).map(Content::Text),
+    ));
     items.push(json_of_text(metrics("end", "", "json")));
     items.push(metrics("end", "?format=prometheus", "prom"));
-    items.push(item("raft-end.json", "Status.RaftStats", fetch("Status.RaftStats")));
+    items.push(item("raft-end.json", methods::StatusRaftStats::NAME, fetch(methods::StatusRaftStats::NAME)));
     let at_end = agent_self(client, context).map(|reply| reply.get("stats").cloned().unwrap_or_default());
-    items.push(item("stats-end.json", "Holdfast.AgentSelf", at_end.map(Content::Json)));
+    items.push(item("stats-end.json", methods::AgentSelf::NAME, at_end.map(Content::Json)));
     items
 }
 
@@ -106,7 +110,7 @@ fn call(client: &Client, method: &str, query: QueryOptions) -> Result<Content, S
 /// Fetches the server's effective configuration and its statistics, which include its log position and state digest.
 fn agent_self(client: &Client, context: &Context) -> Result<Value, String> {
     let request = GenericRequest { query: context.query() };
-    let reply: AgentSelfResponse = client.call("Holdfast.AgentSelf", &request).map_err(|error| error.to_string())?;
+    let reply = client.invoke(methods::AgentSelf, &request).map_err(|error| error.to_string())?;
     let read = |text: &str| serde_json::from_str::<Value>(text).map_err(|error| error.to_string());
     Ok(json!({ "config": read(&reply.config_json)?, "stats": read(&reply.stats_json)? }))
 }
@@ -147,7 +151,7 @@ fn log(client: &Client, context: &Context, target: &Target, listening: &LogCaptu
         query: context.query(),
         ..MonitorRequest::default()
     };
-    let mut stream = client.stream("Agent.Monitor", &request).map_err(|error| error.to_string())?;
+    let mut stream = client.open_stream(methods::AgentMonitor, &request).map_err(|error| error.to_string())?;
     let mut lines = Vec::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -25,6 +25,7 @@ use crate::console::log_line;
 use crate::edge::sys::clock;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
+use crate::wire::methods::{self, RpcMethod};
 
 use self::bundle::{Bundle, Content, Item};
 use self::collect::{LogCapture, Target};
@@ -42,7 +43,7 @@ const FOLDER_CHARS_MAX: usize = 40;
 pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> Result<Exit, Failure> {
     let began = clock::wall();
     let file = args.out.clone().unwrap_or_else(|| default_name(began));
-    let members = context.client().call("Status.Members", &GenericRequest { query: context.query() });
+    let members = context.client().invoke(methods::StatusMembers, &GenericRequest { query: context.query() });
     let is_reached = matches!(members, Ok(_) | Err(client::Error::Answered { .. }));
     let table = is_reached.then(|| Table::fetch(context).ok().flatten()).flatten();
     let address_of = |text: &String| match table.as_ref().map(|table| table.find(text)) {
@@ -65,7 +66,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     let mut bundle = Bundle::new(vec![context.token.clone()]);
     bundle.add(Item::new("host.json", "this machine", Ok(Content::Json(host::host_info()))));
     if let Err(error) = &members {
-        bundle.add(Item::new("servers", "Status.Members", Err(error.to_string())));
+        bundle.add(Item::new("servers", methods::StatusMembers::NAME, Err(error.to_string())));
     }
     let listening = LogCapture { duration: args.duration, level: args.log_level.clone() };
     for item in collect_all(context, table.as_ref(), &targets, &listening) {

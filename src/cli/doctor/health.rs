@@ -1,7 +1,8 @@
 //! Reports the health conditions of the server that runs on this host.
 
-use crate::wire::body::health::{HealthCondition, HealthResponse};
+use crate::wire::body::health::HealthCondition;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self};
 
 use super::InspectedServer;
 use super::finding::Finding;
@@ -10,7 +11,7 @@ use super::ports::own_rpc;
 /// Asks the server for its conditions. Finds nothing if none answers, which the check of the ports reports.
 pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     let Ok(client) = server.client(&own_rpc(server), &server.config.region) else { return Vec::new() };
-    let reply = client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default());
+    let reply = client.invoke(methods::HoldfastHealth, &GenericRequest::default());
     if server.config.relay.is_some() && reply.as_ref().is_ok_and(|reply| reply.conditions.is_empty()) {
         return vec![Finding::ok("conditions", "the relay reports none")];
     }

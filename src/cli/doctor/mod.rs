@@ -32,7 +32,7 @@ use crate::edge::node::servers_file;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServerMembersResponse;
-use crate::wire::msgpack::Raw;
+use crate::wire::methods::{self};
 
 use self::finding::{Finding, Report};
 
@@ -97,9 +97,9 @@ impl InspectedServer {
     fn fetch_members(&self, address: &str, region: &str) -> Result<Option<ServerMembersResponse>, String> {
         let client = self.client(address, region)?;
         // Ping first, so that the token is sent only to a peer that speaks the protocol.
-        client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).map_err(|error| error.to_string())?;
+        client.invoke(methods::StatusPing, &GenericRequest::default()).map_err(|error| error.to_string())?;
         let query = QueryOptions { auth_token: self.token.clone(), ..QueryOptions::default() };
-        match client.call("Status.Members", &GenericRequest { query }) {
+        match client.invoke(methods::StatusMembers, &GenericRequest { query }) {
             Ok(members) => Ok(Some(members)),
             Err(client::Error::Answered { .. }) => Ok(None),
             Err(error) => Err(error.to_string()),

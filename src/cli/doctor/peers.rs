@@ -12,8 +12,9 @@ use crate::edge::sys::clock;
 use crate::edge::tls::expiry::DAY_SECONDS;
 use crate::wire::body::operator::OperatorHealthReply;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::status::{Member, ServerMembersResponse};
+use crate::wire::body::status::Member;
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self};
 
 use super::finding::Finding;
 use super::ports::own_rpc;
@@ -173,13 +174,13 @@ pub(super) fn check_cluster(server: &InspectedServer) -> Vec<Finding> {
     let answers =
         std::iter::once(own).chain(joined).take_while(|_| began.elapsed() < LOOKING_MAX).find_map(|address| {
             let client = server.client(&address, &server.config.region).map_err(|why| last = why).ok()?;
-            let leader = client.call::<_, String>("Status.Leader", &request);
+            let leader = client.invoke(methods::StatusLeader, &request);
             leader.map_err(|error| last = error.to_string()).ok().map(|leader| (client, leader))
         });
     let Some((client, leader)) = answers else {
         return vec![Finding::note("cluster", format!("no server answers: {last}"), "")];
     };
-    let mut found = match client.call::<_, ServerMembersResponse>("Status.Members", &request) {
+    let mut found = match client.invoke(methods::StatusMembers, &request) {
         // A relay does not know how many servers to expect, and the postgres engine expects no number.
         Ok(members) if is_relay || server.config.postgres.is_some() => {
             check_members(&members.members, members.members.len() as u64)
@@ -198,7 +199,7 @@ pub(super) fn check_cluster(server: &InspectedServer) -> Vec<Finding> {
         leader => Finding::ok("leader", leader),
     });
     let request = GenericRequest { query: QueryOptions { allow_stale: false, ..query } };
-    found.push(match client.call::<_, OperatorHealthReply>("Operator.ServerHealth", &request) {
+    found.push(match client.invoke(methods::OperatorServerHealth, &request) {
         Ok(reply) => check_health(&reply),
         Err(error) if error.kind() == ErrorKind::Denied => {
             Finding::note("health", "cannot be checked without a token", TOKEN_HINT)

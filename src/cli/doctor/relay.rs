@@ -6,8 +6,8 @@ use crate::cli::web;
 use crate::client;
 use crate::edge::node;
 use crate::edge::workers::reload::relay_settings;
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self};
 
 use super::finding::Finding;
 use super::ports::Holder;
@@ -64,7 +64,7 @@ fn check_node(server: &InspectedServer) -> Vec<Finding> {
 /// Identifies the process on the relay's RPC port.
 pub(super) fn answers_rpc(server: &InspectedServer, address: &str) -> Result<Holder, String> {
     let client = server.client(address, &server.config.region)?;
-    match client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default()) {
+    match client.invoke(methods::HoldfastHealth, &GenericRequest::default()) {
         Ok(reply) => Ok(identify_holder(server, reply.relay.is_some(), &reply.name)),
         Err(client::Error::Answered { .. }) => Ok(Holder::Other("a server or agent of Nomad".to_owned())),
         Err(error) => Err(error.to_string()),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::time::format_duration;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::msgpack::Raw;
+use crate::wire::methods::{self};
 
 use super::InspectedServer;
 use super::finding::Finding;
@@ -24,7 +24,7 @@ pub(super) fn check(server: &InspectedServer, address: &str) -> Option<Finding> 
     let client = server.client(address, &server.config.region).ok()?;
     let ping = |_| {
         let began = Instant::now();
-        client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).ok().map(|_| began.elapsed())
+        client.invoke(methods::StatusPing, &GenericRequest::default()).ok().map(|_| began.elapsed())
     };
     Some(check_round_trip(address, (0..PINGS).map_while(ping).min()?, server.config.election_timeout))
 }

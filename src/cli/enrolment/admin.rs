@@ -14,26 +14,26 @@ use crate::edge::enrolment::found::JOIN_TOKEN_SECS;
 use crate::edge::sys::entropy;
 use crate::wire::body::query::{GenericRequest, GenericResponse, WriteRequest};
 use crate::wire::certificate::inspect_first;
-use crate::wire::enrolment::{
-    AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest, JoinTokenStub,
-    RevokeRequest,
-};
+use crate::wire::enrolment::{AuthorityResponse, EnrolmentStub, JoinTokenRequest, JoinTokenStub, RevokeRequest};
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Unary};
 
 use super::{agents, revoke, whole_seconds};
 
-pub(super) fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
-    Ok(context.client().call(method, &GenericRequest { query: context.fresh_query() })?)
+pub(super) fn read<M: Unary<Request = GenericRequest>>(context: &Context, method: M) -> Result<M::Reply, Failure> {
+    Ok(context.client().invoke(method, &GenericRequest { query: context.fresh_query() })?)
 }
 
 pub(super) fn read_authority(context: &Context) -> Result<AuthorityResponse, Failure> {
-    read(context, "Holdfast.CARead")
+    read(context, methods::CaRead)
 }
 
-pub(super) fn write(context: &Context, method: &str, request: &impl Msg) -> Result<u64, Failure> {
-    Ok(context.client().call::<_, GenericResponse>(method, request)?.meta.index)
+pub(super) fn write<M>(context: &Context, method: M, request: &M::Request) -> Result<u64, Failure>
+where
+    M: Unary<Reply = GenericResponse>,
+{
+    Ok(context.client().invoke(method, request)?.meta.index)
 }
 
 /// Returns the one of the `known` IDs that a join token, or the start of its ID, selects. An error does not repeat
@@ -82,7 +82,7 @@ pub(super) fn make_join_token(
     };
     request.digest = token.digest();
     request.write = WriteRequest { namespace: request.write.namespace, ..context.write() };
-    write(context, "Holdfast.JoinTokenCreate", &request).map(|_| token)
+    write(context, methods::JoinTokenCreate, &request).map(|_| token)
 }
 
 /// Runs `join-token`.
@@ -94,7 +94,7 @@ pub(in crate::cli) fn join_token(
     out: &mut dyn Write,
     args: &JoinTokenArgs,
 ) -> Result<Exit, Failure> {
-    let list = || read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList").map(|reply| reply.tokens);
+    let list = || read(context, methods::JoinTokenList).map(|reply| reply.tokens);
     match &args.command {
         None => {
             let request = JoinTokenRequest {
@@ -142,14 +142,14 @@ pub(in crate::cli) fn join_token(
         Some(JoinTokenCommand::Revoke { id }) => {
             let id = join_token_id(id, list()?.iter().map(|token| &token.id))?;
             let index =
-                write(context, "Holdfast.JoinTokenRevoke", &RevokeRequest { id: id.clone(), write: context.write() })?;
+                write(context, methods::JoinTokenRevoke, &RevokeRequest { id: id.clone(), write: context.write() })?;
             context.done(out, "Revoked join token", &id, index)
         }
     }
 }
 
 pub(super) fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failure> {
-    let mut all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
+    let mut all = read(context, methods::EnrolmentList)?.enrolments;
     all.sort_by(|one, other| (other.role.word(), &one.name).cmp(&(one.role.word(), &other.name)));
     Ok(all)
 }

@@ -14,6 +14,7 @@ use crate::console::log_line;
 use crate::state::enrolment::JoinTokenStatus;
 use crate::wire::enrolment::{EnrolmentStub, GrantRequest, JoinTokenListResponse, JoinTokenStub};
 use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::methods::{self};
 
 use super::revoke::{self, Wanted};
 use super::{admin, whole_seconds};
@@ -42,7 +43,7 @@ impl Listed {
         let servers = agents.iter().filter(|row| row.role == EnrolledRole::Server);
         let now = servers.map(|row| row.last_contact).max().unwrap_or(0);
         agents.retain(|row| row.role == EnrolledRole::Agent);
-        Ok(Listed { agents, tokens: admin::read(context, "Holdfast.JoinTokenList")?, now })
+        Ok(Listed { agents, tokens: admin::read(context, methods::JoinTokenList)?, now })
     }
 
     /// Returns the whole ID of a join token. The agents remember a token that the cluster lists no more.
@@ -139,7 +140,7 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
     rows.extend(listed.agents.iter().filter(is_of_token));
     let (policies, roles) = (args.policy.clone(), args.role.clone());
     let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
-    let index = admin::write(context, "Holdfast.EnrolmentGrant", &request)?;
+    let index = admin::write(context, methods::EnrolmentGrant, &request)?;
     let is_valid = |token: &&JoinTokenStub| args.join_token.is_none() && token.status == JoinTokenStatus::Valid.word();
     for token in listed.tokens.tokens.iter().filter(is_valid) {
         if rows.iter().any(|row| tokens_of(row).any(|id| *id == token.id)) {

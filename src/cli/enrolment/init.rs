@@ -17,6 +17,7 @@ use crate::wire::certificate::server_hosts;
 use crate::wire::enrolment::JoinTokenRequest;
 use crate::wire::entry::enrolment::EnrolledRole::{Agent, Server};
 use crate::wire::join_token::JoinToken;
+use crate::wire::methods::{self};
 
 use super::machine::{Machine, Plan};
 use super::profile::{self, Profile};
@@ -171,7 +172,7 @@ fn repeat(
 
 fn await_leader(context: &Context, machine: &Machine) -> Result<(), Failure> {
     let request = GenericRequest { query: context.fresh_query() };
-    let serves = || context.client().call::<_, crate::wire::msgpack::Raw>("Holdfast.CARead", &request).ok().map(drop);
+    let serves = || context.client().invoke(methods::CaRead, &request).ok().map(drop);
     wait_for(serves).ok_or_else(|| machine.is_late("the server has not found a leader"))
 }
 

@@ -6,6 +6,7 @@ use crate::cli::Failure;
 use crate::client::{Client, Settings};
 use crate::edge::enrolment::store::Credentials;
 use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::methods::{self};
 
 use super::machine::{Machine, Plan};
 use super::profile_use;
@@ -54,7 +55,7 @@ fn other_voters(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<Op
     let ask = |address: &String| {
         let client =
             Client::new(Settings { tls: Some(tls.clone()), waits_for_leader: false, ..Settings::new(address) });
-        let reply: ServersResponse = client.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
+        let reply = client.invoke(methods::HoldfastServers, &ServersRequest::default()).ok()?;
         reply.voters.contains(address).then_some(reply)
     };
     let others = held.record.servers.iter().filter(|address| !machine.is_own_address(address, plan));

@@ -10,17 +10,13 @@ use crate::cli::{Context, Exit, Failure, output};
 use crate::client::{self, Client, Settings};
 use crate::console::log_line;
 use crate::state::enrolment::JoinTokenStatus;
-use crate::wire::body::acl::WhoAmIResponse;
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::RaftPeerByIdRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::server::says_change_is_in_progress;
-use crate::wire::enrolment::{
-    ConsistentRequest, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, RevokeRequest,
-};
+use crate::wire::enrolment::{ConsistentRequest, EnrolmentStub, JoinTokenListResponse, RevokeRequest};
 use crate::wire::entry::enrolment::EnrolledRole;
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::methods::{self, Unary};
 
 use super::{admin, profile_use, wait_for};
 
@@ -103,12 +99,13 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     // This call has no token, since any server may get it.
     let enrolment = wanted.id_start().filter(|_| wanted.allows(EnrolledRole::Server)).unwrap_or_default().to_owned();
     let request = ServersRequest { known: 0, enrolment, challenge: Default::default(), query: anonymous(context) };
-    let ServersResponse { holder, servers: members, .. } = context.client().call("Holdfast.Servers", &request)?;
+    let ServersResponse { holder, servers: members, .. } =
+        context.client().invoke(methods::HoldfastServers, &request)?;
     let is_named = |server: &&ServerRow| server.id == holder || wanted.is_name_of(server, &context.region);
     let named: Vec<&ServerRow> = members.iter().filter(is_named).collect();
     named.iter().for_each(|server| avoid(context, server, &members));
 
-    let all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
+    let all = read(context, methods::EnrolmentList)?.enrolments;
     // A machine's configuration may give it another name than it was enrolled under.
     let node =
         wanted.allows(EnrolledRole::Agent).then(|| resolve(context, &mut io::sink(), wanted.name, Purpose::Read));
@@ -122,9 +119,9 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     let servers: Vec<&ServerRow> = members.iter().filter(is_revoked).collect();
     servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &members));
     // The caller can revoke nothing after its own profile.
-    let own = read::<WhoAmIResponse>(context, "ACL.WhoAmI")?.identity.and_then(|it| it.acl_token);
+    let own = read(context, methods::AclWhoAmI)?.identity.and_then(|it| it.acl_token);
     rows.sort_by_key(|row| own.as_ref().is_some_and(|token| token.accessor_id == row.accessor_id));
-    let tokens = read::<JoinTokenListResponse>(context, "Holdfast.JoinTokenList");
+    let tokens = read(context, methods::JoinTokenList);
 
     let mut index = 0;
     for row in &rows {
@@ -156,7 +153,7 @@ fn avoid(context: &mut Context, server: &ServerRow, all: &[ServerRow]) {
     // Another address may lead to the server too, as that of a tunnel does.
     let leads_elsewhere = |address: &&str| {
         let settings = Settings { address: (*address).to_owned(), timeout: NAME_WAIT, ..context.settings.clone() };
-        let health = || Client::new(settings).call::<_, HealthResponse>("Holdfast.Health", &request);
+        let health = || Client::new(settings).invoke(methods::HoldfastHealth, &request);
         *address != server.address && health().is_ok_and(|health| health.name != server.name)
     };
     let mut others: Vec<&str> = context.settings.addresses().into_iter().filter(leads_elsewhere).collect();
@@ -169,15 +166,15 @@ fn avoid(context: &mut Context, server: &ServerRow, all: &[ServerRow]) {
 }
 
 /// Makes a read that the leader does not see, since it may be the server that is being revoked.
-fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
-    Ok(context.client().call(method, &ConsistentRequest { is_consistent: true, query: context.query() })?)
+fn read<M: Unary<Request = GenericRequest>>(context: &Context, _: M) -> Result<M::Reply, Failure> {
+    Ok(context.client().call(M::NAME, &ConsistentRequest { is_consistent: true, query: context.query() })?)
 }
 
 /// Removes a server from the members if necessary, and revokes an enrolment. Returns the index of that.
 pub(super) fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
     if row.is_member {
         let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
-        let remove = || context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request);
+        let remove = || context.client().invoke(methods::OperatorRaftRemovePeerById, &request);
         // The server that replaces this one may just be getting its vote.
         let is_busy = |error: &client::Error| error.answer().is_some_and(says_change_is_in_progress);
         wait_for(|| Some(remove()).filter(|result| !result.as_ref().is_err_and(is_busy))).unwrap_or_else(remove)?;
@@ -185,7 +182,7 @@ pub(super) fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Fail
             admin::enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))
         });
     }
-    admin::write(context, "Holdfast.EnrolmentRevoke", &RevokeRequest { id: row.id.clone(), write: context.write() })
+    admin::write(context, methods::EnrolmentRevoke, &RevokeRequest { id: row.id.clone(), write: context.write() })
 }
 
 /// Says what is left to do after these enrolments have been revoked.

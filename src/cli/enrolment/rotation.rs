@@ -12,6 +12,7 @@ use crate::console::log_line;
 use crate::edge::sys::clock;
 use crate::wire::enrolment::{AuthorityRequest, EnrolmentStub};
 use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::methods::{self};
 
 use super::admin::{enrolments, read_authority, write};
 use super::own_server::OwnServer;
@@ -94,7 +95,7 @@ pub(in crate::cli) fn ca(
     let request = AuthorityRequest { lifetime_secs, is_compromised: *compromised, write: context.write() };
     let generation = |context: &Context| read_authority(context).ok().map(|present| present.generation);
     let before = compromised.then(|| generation(context)).flatten();
-    let mut index = write(context, "Holdfast.CARotate", &request)?;
+    let mut index = write(context, methods::CaRotate, &request)?;
     // The servers make no further CA if that would end an unfinished handover.
     let is_kept = before.is_some() && generation(context) == before;
     if *compromised {
@@ -135,7 +136,7 @@ fn retire(
     }
     let behind = await_followers(context, force)?;
     let late_machines = await_machine_profiles(context);
-    let index = write(context, "Holdfast.CARetire", request)?;
+    let index = write(context, methods::CaRetire, request)?;
     // A server trusts the old CA until it has renewed again.
     caller.follow(context)?;
     let late = || Failure::Other("the old CA is retired, but a running server still trusts it; see its log".to_owned());

@@ -21,10 +21,11 @@ use crate::cli::private_file::access;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
-use crate::wire::body::kv::{KvOperation, KvSessionReadRequest, KvSessionRequest, KvSessionStub, KvSessionsResponse};
-use crate::wire::body::query::{GenericRequest, GenericResponse};
+use crate::wire::body::kv::{KvOperation, KvSessionReadRequest, KvSessionRequest, KvSessionStub};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::json::go_duration_text;
+use crate::wire::methods::{self};
 
 use self::read::{Format, resolve_key, resolve_prefix};
 
@@ -145,7 +146,7 @@ fn keys(count: usize) -> String {
 
 fn sessions(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
-    let reply: KvSessionsResponse = context.client().call("Holdfast.KVSessionList", &request)?;
+    let reply = context.client().invoke(methods::KvSessionList, &request)?;
     let to_json = |session: &KvSessionStub| {
         let mut row = json!({
             "id": &*session.id, "name": session.name, "node": session.node, "owner": &*session.owner,
@@ -170,7 +171,7 @@ fn destroy(context: &Context, out: &mut dyn Write, id: &str, asks: bool) -> Resu
     let client = context.client();
     // The server reports success for an unknown session, which would hide a mistyped ID.
     let request = KvSessionReadRequest { id: id.to_owned(), query: context.fresh_query() };
-    let Some(session) = client.call::<_, KvSessionsResponse>("Holdfast.KVSessionRead", &request)?.sessions.pop() else {
+    let Some(session) = client.invoke(methods::KvSessionRead, &request)?.sessions.pop() else {
         return Err(Failure::Other(format!("there is no session {id:?}, or the token may not see it")));
     };
     if asks && session.held_keys > 0 {
@@ -178,6 +179,6 @@ fn destroy(context: &Context, out: &mut dyn Write, id: &str, asks: bool) -> Resu
         confirm(&format!("The session {:?} of {:?} holds {held}. End it?", session.name, session.node))?;
     }
     let request = KvSessionRequest { id: id.to_owned(), write: context.write() };
-    let reply: GenericResponse = client.call("Holdfast.KVSessionDestroy", &request)?;
+    let reply = client.invoke(methods::KvSessionDestroy, &request)?;
     context.done(out, "Destroyed session", id, reply.meta.index)
 }

@@ -13,7 +13,7 @@ use crate::client::Error;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::ErrorKind;
-use crate::wire::export::KV_EXPORT;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 use super::unreadable::UnreadableSearch;
@@ -35,7 +35,7 @@ pub(super) struct Format {
 
 pub(super) fn read(context: &Context, key: &str) -> Result<Option<KvEntry>, Error> {
     let request = KvReadRequest { key: key.to_owned(), query: context.fresh_query(), ..KvReadRequest::default() };
-    Ok(context.client().call::<_, KvReadResponse>("Holdfast.KVRead", &request)?.entries.pop())
+    Ok(context.client().invoke(methods::KvRead, &request)?.entries.pop())
 }
 
 /// Returns a key if it exists and can be read with this token.
@@ -55,7 +55,7 @@ pub(in crate::cli) fn names(
     let (prefix, next_token) = (prefix.to_owned(), from.to_owned());
     let per_page = i32::try_from(count).unwrap_or(PAGE_KEYS);
     let query = QueryOptions { prefix, next_token, per_page, ..context.fresh_query() };
-    context.client().call("Holdfast.KVList", &KvListRequest { keys_only: true, query, ..KvListRequest::default() })
+    context.client().invoke(methods::KvList, &KvListRequest { keys_only: true, query, ..KvListRequest::default() })
 }
 
 /// Whether a prefix has a key that the token may list.
@@ -200,7 +200,7 @@ pub(super) fn values_at_one_index(
     mut each: impl FnMut(&KvReadResponse) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..context.fresh_query() };
-    let is_streamed = export_stream::read(context, KV_EXPORT, &query, |part| {
+    let is_streamed = export_stream::read(context, methods::KvExport, &query, |part| {
         let page = KvReadResponse::from_bytes(&part.keys.unwrap_or_default().0);
         let page = page.map_err(|error| Error::Malformed(error.to_string()))?;
         if page.entries.is_empty() {
@@ -230,7 +230,7 @@ pub(in crate::cli) fn pages(
     request.query = QueryOptions { prefix, per_page: PAGE_KEYS, ..context.fresh_query() };
     let client = context.client();
     loop {
-        let page: KvReadResponse = client.call("Holdfast.KVList", &request)?;
+        let page = client.invoke(methods::KvList, &request)?;
         each(&page)?;
         if page.entries.is_empty() && page.keys.is_empty() {
             crate::cli::diagnosis::warn_if_anonymous(context);

@@ -14,11 +14,10 @@ use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
-use crate::wire::body::kv::{
-    DEFAULT_VALUE_BYTES, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse, MAX_TXN_OPS,
-};
+use crate::wire::body::kv::{DEFAULT_VALUE_BYTES, KvListRequest, KvOperation, KvWriteRequest, MAX_TXN_OPS};
 use crate::wire::class::{split_status, without_hops};
 use crate::wire::entry::kv::KvVerb;
+use crate::wire::methods::{self};
 
 use super::entries::{Entries, open};
 use super::read::{none_under, pages, values_at_one_index};
@@ -130,7 +129,7 @@ pub(super) fn import(
     let mut ops = entries.map_while(|op| op.map_err(|error| failure = Some(error)).ok()).peekable();
     while ops.peek().is_some() {
         let request = KvWriteRequest { ops: next_batch(&mut ops, |op| op), write: context.write() };
-        let reply: KvWriteResponse = client.call("Holdfast.KVTxn", &request).inspect_err(|_| report_part(done))?;
+        let reply = client.invoke(methods::KvTxn, &request).inspect_err(|_| report_part(done))?;
         (done, index) = (done + request.ops.len(), reply.meta.index);
         progress.add(request.ops.len());
     }
@@ -165,7 +164,7 @@ fn check_largest(context: &Context, op: KvOperation) -> Result<(), Failure> {
     }
     let ops = vec![KvOperation { value: op.value, ..operation(KvVerb::Cas, &op.key, Some(u64::MAX)) }];
     let request = KvWriteRequest { ops, write: context.write() };
-    let Err(error) = context.client().call::<_, KvWriteResponse>("Holdfast.KVApply", &request) else { return Ok(()) };
+    let Err(error) = context.client().invoke(methods::KvApply, &request) else { return Ok(()) };
     Err(match error.refusal().and_then(|text| split_status(without_hops(text))) {
         Some((413, why)) => Failure::Usage(format!("{:?}: {}; nothing was imported", op.key, output::clean(why))),
         _ => error.into(),

@@ -12,6 +12,7 @@ use crate::cli::{Context, Exit, Failure, output};
 use crate::config::CONSUL_VALUE_BYTES_MAX;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::kv::KvVerb;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Bytes;
 
 use super::read::{missing, names, none_under, pages, peek, resolve_prefix};
@@ -40,7 +41,7 @@ pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Resul
 }
 
 fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {
-    Ok(context.client().call("Holdfast.KVApply", &KvWriteRequest { ops: vec![op], write: context.write() })?)
+    Ok(context.client().invoke(methods::KvApply, &KvWriteRequest { ops: vec![op], write: context.write() })?)
 }
 
 /// Applies an operation and returns its index. Fails if its condition does not hold.

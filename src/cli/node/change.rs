@@ -9,7 +9,7 @@ use crate::cli::node::resolve::{Purpose, Target, resolve};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::node::{DrainStrategy, go_zero_time};
 use crate::wire::body::node_call::{NodeDeregisterRequest, NodeUpdateDrainRequest, NodeUpdateEligibilityRequest};
-use crate::wire::body::query::GenericResponse;
+use crate::wire::methods::{self};
 
 /// Drains a node within `deadline`. Without one, cancels the drain and makes the node eligible.
 pub(super) fn drain(
@@ -32,7 +32,7 @@ pub(super) fn drain(
         write: context.write(),
         ..NodeUpdateDrainRequest::default()
     };
-    let reply: GenericResponse = context.client().call("Node.UpdateDrain", &request)?;
+    let reply = context.client().invoke(methods::NodeUpdateDrain, &request)?;
     let (what, note) = match deadline {
         Some(_) => ("Enabled the drain of", "The node is ineligible and its services get no traffic until --disable."),
         None => {
@@ -51,7 +51,7 @@ pub(super) fn eligibility(context: &Context, out: &mut dyn Write, node: &str, en
         write: context.write(),
         ..NodeUpdateEligibilityRequest::default()
     };
-    let reply: GenericResponse = context.client().call("Node.UpdateEligibility", &request)?;
+    let reply = context.client().invoke(methods::NodeUpdateEligibility, &request)?;
     // The servers write nothing, and report the index 0, if the node already has that eligibility.
     let what = format!("{} {eligibility}:", if reply.meta.index == 0 { "Already" } else { "Marked" });
     done(context, out, &what, &target, reply.meta.index, None)
@@ -60,7 +60,7 @@ pub(super) fn eligibility(context: &Context, out: &mut dyn Write, node: &str, en
 pub(super) fn purge(context: &Context, out: &mut dyn Write, node: &str) -> Result<Exit, Failure> {
     let target = resolve(context, out, node, Purpose::Remove)?;
     let request = NodeDeregisterRequest { node_id: target.id.clone(), write: context.write() };
-    let reply: GenericResponse = context.client().call("Node.Deregister", &request)?;
+    let reply = context.client().invoke(methods::NodeDeregister, &request)?;
     let note = "The node registers again only if it has an agent that is still running.";
     done(context, out, "Removed", &target, reply.meta.index, Some(note))
 }

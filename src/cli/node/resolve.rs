@@ -5,8 +5,9 @@ use std::io::Write;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::node::print_list;
 use crate::cli::{Context, Failure, suggestion};
-use crate::wire::body::node_call::{NodeListFields, NodeListItem, NodeListRequest, NodeListResponse};
+use crate::wire::body::node_call::{NodeListFields, NodeListItem, NodeListRequest};
 use crate::wire::body::query::QueryOptions;
+use crate::wire::methods::{self};
 
 /// The use that a command makes of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,8 +94,8 @@ fn is_id_char(c: char) -> bool {
 fn list(context: &Context, query: QueryOptions) -> Result<Vec<NodeListItem>, Failure> {
     Ok(context
         .client()
-        .call::<_, NodeListResponse>(
-            "Node.List",
+        .invoke(
+            methods::NodeList,
             &NodeListRequest { query, list: NodeListFields { fields: None, wants_silence: true } },
         )?
         .nodes)

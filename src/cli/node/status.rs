@@ -12,11 +12,12 @@ use crate::cli::{Context, Exit, Failure, checks, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
 use crate::wire::body::node::{NodeEvent, go_time_unix_nanos, go_zero_time};
-use crate::wire::body::node_agent::{NodeChecksResponse, ShownHealth};
-use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::node_agent::ShownHealth;
+use crate::wire::body::node_call::{NodeListItem, NodeSpecificRequest};
 use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::client::display_text;
 use crate::wire::entry::catalog::AGENTLESS;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Bytes, Msg};
 
 /// Time limit for a call that needs the leader or the node's agent. After it, the node is shown without that part.
@@ -41,7 +42,7 @@ struct Extras {
 pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<Exit, Failure> {
     let Target { id, silence, .. } = resolve(context, out, text, Purpose::Read)?;
     let request = NodeSpecificRequest { node_id: id.clone(), secret_id: String::new(), query: context.query() };
-    let reply: SingleNodeResponse = context.client().call("Node.GetNode", &request)?;
+    let reply = context.client().invoke(methods::NodeGetNode, &request)?;
     if reply.node.is_nil() {
         return Err(Failure::Other(format!("there is no node {id:?}")));
     }
@@ -51,10 +52,14 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
     let brief = || Client::new(Settings { timeout, ..context.settings.clone() });
     // Only the leader knows the last heartbeat, and there may be no leader.
     let of_leader = NodeSpecificRequest { query: context.fresh_query(), ..request.clone() };
-    let heartbeat: NodeHeardResponse = brief().call("Holdfast.NodeHeard", &of_leader).unwrap_or_default();
-    let stats =
-        || brief().call::<_, HostStatsResponse>("ClientStats.Stats", &request).map(|reply| reply.stats).transpose();
-    let health = context.client().call::<_, NodeChecksResponse>("Holdfast.NodeChecks", &request);
+    let heartbeat = brief().invoke(methods::NodeHeard, &of_leader).unwrap_or_default();
+    let stats = || {
+        brief()
+            .call::<_, HostStatsResponse>(methods::ClientStatsStats::NAME, &request)
+            .map(|reply| reply.stats)
+            .transpose()
+    };
+    let health = context.client().invoke(methods::NodeChecks, &request);
     let extras = Extras {
         heartbeat: (heartbeat.last_heartbeat > 0)
             .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),

@@ -11,10 +11,10 @@ use crate::cli::{Context, Exit, Failure};
 use crate::client::{Client, Error};
 use crate::console::log_line;
 use crate::wire::body::keyring::{
-    KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, RecoveryKeyResponse,
-    RecoveryKeyWriteRequest, RootKeyMeta,
+    KeyringDeleteRequest, KeyringRotateRequest, RecoveryKeyResponse, RecoveryKeyWriteRequest, RootKeyMeta,
 };
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
+use crate::wire::methods::{self};
 
 /// Runs a `keyring` subcommand.
 ///
@@ -24,13 +24,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
     match command {
         KeyringCommand::List => {
             let request = GenericRequest { query: context.query() };
-            let reply: KeyringListResponse = context.client().call("Keyring.List", &request)?;
+            let reply = context.client().invoke(methods::KeyringList, &request)?;
             show(context, out, &reply.keys)
         }
         KeyringCommand::Rotate { full } => {
             let request =
                 KeyringRotateRequest { full: *full, write: context.write(), ..KeyringRotateRequest::default() };
-            let reply: KeyringRotateResponse = context.client().call("Keyring.Rotate", &request)?;
+            let reply = context.client().invoke(methods::KeyringRotate, &request)?;
             show(context, out, reply.key.as_slice())
         }
         KeyringCommand::RecoveryKey { replace } => {
@@ -43,7 +43,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
         }
         KeyringCommand::Remove { key_id } => {
             let request = KeyringDeleteRequest { key_id: key_id.clone(), write: context.write() };
-            let reply: GenericResponse = context.client().call("Keyring.Delete", &request)?;
+            let reply = context.client().invoke(methods::KeyringDelete, &request)?;
             // Index 0 means that nothing was written, because the key does not exist.
             if reply.meta.index == 0 {
                 let text = format!("there is no key {key_id:?}; see \"holdfast operator keyring list\"");
@@ -56,13 +56,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
 
 /// Returns what the cluster says about its recovery key, without the key.
 pub(in crate::cli) fn about_recovery_key(client: &Client, query: QueryOptions) -> Result<RecoveryKeyResponse, Error> {
-    client.call("Holdfast.RecoveryKeyStatus", &GenericRequest { query })
+    client.invoke(methods::RecoveryKeyStatus, &GenericRequest { query })
 }
 
 /// Returns the recovery key, and records that it has been shown.
 pub(in crate::cli) fn recovery_key(context: &Context) -> Result<RecoveryKeyResponse, Error> {
     let request = GenericRequest { query: context.fresh_query() };
-    let reply: RecoveryKeyResponse = context.client().call("Holdfast.RecoveryKeyRead", &request)?;
+    let reply = context.client().invoke(methods::RecoveryKeyRead, &request)?;
     // The key may be needed most while the cluster takes no writes. The reminder then only stays.
     if reply.is_unsaved {
         let _ = write_recovery_key(context, reply.id.clone());
@@ -71,7 +71,7 @@ pub(in crate::cli) fn recovery_key(context: &Context) -> Result<RecoveryKeyRespo
 }
 
 fn write_recovery_key(context: &Context, shown_id: String) -> Result<GenericResponse, Error> {
-    context.client().call("Holdfast.RecoveryKeyWrite", &RecoveryKeyWriteRequest { shown_id, write: context.write() })
+    context.client().invoke(methods::RecoveryKeyWrite, &RecoveryKeyWriteRequest { shown_id, write: context.write() })
 }
 
 fn show(context: &Context, out: &mut dyn Write, keys: &[RootKeyMeta]) -> Result<Exit, Failure> {

@@ -21,11 +21,10 @@ use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::operator::{
-    ConnectionStub, ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftPeerByIdRequest,
-    RaftPeerRequest, RaftServer, RelayMoveRequest, RelayResponse, WriteOnly,
+    ConnectionStub, ConnectionsResponse, RaftPeerByIdRequest, RaftPeerRequest, RaftServer, RelayMoveRequest, WriteOnly,
 };
 use crate::wire::body::query::GenericRequest;
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::methods::{self, Unary};
 
 /// Runs an `operator` subcommand.
 ///
@@ -38,12 +37,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
         OperatorCommand::Relay { command: None } => relay(context, out),
         OperatorCommand::Relay { command: Some(RelayCommand::Move { server }) } => {
             let request = RelayMoveRequest { server: server.clone(), query: context.query() };
-            context.client().call::<_, Raw>("Holdfast.RelayMove", &request)?;
+            context.client().invoke(methods::RelayMove, &request)?;
             let text = format!("Moving calls, streams and nodes away from {}", output::clean(server));
             context.print(out, &json!({ "left": server }), &text)
         }
         OperatorCommand::Drain { .. } => {
-            change::<Raw>(context, "Holdfast.Drain")?;
+            change(context, methods::HoldfastDrain)?;
             let text = "Shutting down: the process finishes the requests in progress and exits.";
             context.print(
                 out,
@@ -64,13 +63,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
 }
 
 /// Sends a request that changes the process to which the command is bound, and names that process if it fails.
-fn change<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
-    let reply = context.client().call(method, &GenericRequest { query: context.query() });
+fn change<M: Unary<Request = GenericRequest>>(context: &Context, method: M) -> Result<M::Reply, Failure> {
+    let reply = context.client().invoke(method, &GenericRequest { query: context.query() });
     Ok(reply.inspect_err(|_| target::announce(context, None))?)
 }
 
 fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let reply: ReloadResponse = change(context, "Holdfast.Reload")?;
+    let reply: ReloadResponse = change(context, methods::HoldfastReload)?;
     let text = match reply.needs_restart.as_slice() {
         [] => "Reloaded.".to_owned(),
         keys => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
@@ -82,7 +81,7 @@ fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
 
 fn connections(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.query() };
-    let reply: ConnectionsResponse = context.client().call("Holdfast.Connections", &request)?;
+    let reply = context.client().invoke(methods::HoldfastConnections, &request)?;
     if context.json {
         output::json(out, &reply.connections.iter().map(|stub| to_json(stub, target::name(context))).collect())?;
     } else {
@@ -112,7 +111,7 @@ fn print(out: &mut dyn Write, reply: &ConnectionsResponse) -> Result<(), Failure
 
 fn relay(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.query() };
-    let reply: RelayResponse = context.client().call("Holdfast.Relay", &request)?;
+    let reply = context.client().invoke(methods::HoldfastRelay, &request)?;
     if context.json {
         let servers = reply.servers.iter().map(|one| {
             json!({
@@ -153,7 +152,7 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
     match command {
         RaftCommand::ListPeers => {
             let request = GenericRequest { query: context.query() };
-            let reply: RaftConfigurationResponse = client.call("Operator.RaftGetConfiguration", &request)?;
+            let reply = client.invoke(methods::OperatorRaftGetConfiguration, &request)?;
             let to_json = |one: &RaftServer| {
                 json!({
                     "id": one.id, "name": one.node, "address": one.address, "leader": one.leader,
@@ -173,7 +172,7 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
         RaftCommand::RemovePeer(peer) => {
             let id = peer.member();
             let request = RaftPeerByIdRequest { id: id.to_owned(), write: context.write() };
-            client.call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
+            client.invoke(methods::OperatorRaftRemovePeerById, &request)?;
             context.print(out, &json!({ "name": id }), &format!("Removed {}", output::clean(id)))
         }
         RaftCommand::TransferLeadership(peer) => {
@@ -181,7 +180,7 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
             // An id has no colon, an address always has one.
             let (id, address) = if id.contains(':') { ("", id) } else { (id, "") };
             let request = RaftPeerRequest { id: id.to_owned(), address: address.to_owned(), write: context.write() };
-            let reply: LeadershipTransferResponse = client.call("Operator.TransferLeadershipToPeer", &request)?;
+            let reply = client.invoke(methods::OperatorTransferLeadershipToPeer, &request)?;
             for warning in server::audit_warnings(&client, &GenericRequest { query: context.query() }) {
                 log_line(&format!("warning: {}", output::clean(&warning)));
             }
@@ -206,7 +205,7 @@ fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Re
             context.print(out, &json!({ "secret": text }), &text)
         }
         SecretCommand::Rotate => {
-            context.client().call::<_, Raw>("Holdfast.SecretRotate", &WriteOnly { write: context.write() })?;
+            context.client().invoke(methods::SecretRotate, &WriteOnly { write: context.write() })?;
             let text = "The cluster has a new secret; \"holdfast operator secret show DATA_DIR\" prints it.";
             context.print(out, &json!({ "rotated": true }), text)
         }

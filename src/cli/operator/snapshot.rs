@@ -21,8 +21,10 @@ use crate::edge::workers::snapshot_keys::SnapshotKeys;
 use crate::state::snapshot::summary::{first_pass, summarize_once};
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::json::push_base64;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
@@ -60,11 +62,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
 }
 
 fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Result<Exit, Failure> {
-    let mut query = context.query();
-    query.allow_stale = stale;
+    let mut request = GenericRequest { query: context.query() };
+    request.query.allow_stale = stale;
     let progress = Progress::new(context, "Waiting for the server to compress the snapshot");
     let ask = || {
-        let mut stream = context.client().stream("Operator.SnapshotSave", &query)?;
+        let mut stream = context.client().open_stream(methods::OperatorSnapshotSave, &request)?;
         let head =
             stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server sent no reply".to_owned()))?;
         let head = SnapshotSaveResponse::from_bytes(&head)
@@ -199,7 +201,7 @@ fn restore(
         return Err(Failure::Other(OLD_SERVERS.to_owned()));
     }
     let source = source.rewound().map_err(|error| wrong(&error))?;
-    let mut stream = context.client().stream("Operator.SnapshotRestore", &request)?;
+    let mut stream = context.client().open_stream(methods::OperatorSnapshotRestore, &request)?;
     progress.begin("Uploading", Some(bytes));
     let mut sent = Ok(());
     let mut buffer = vec![0; PIECE_BYTES];

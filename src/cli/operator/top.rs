@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::base::size;
 use crate::cli::{Context, Exit, Failure, output, target};
-use crate::wire::body::top::{TOP, TopRequest, TopResponse, TopRow};
+use crate::wire::body::top::{TopRequest, TopRow};
+use crate::wire::methods::{self};
 
 type Measure = fn(&TopRow) -> u64;
 
@@ -20,8 +21,9 @@ const MEASURES: [(&str, Measure); 3] = [
 /// Prints the first `limit` rows by each measure.
 pub(super) fn run(context: &Context, out: &mut dyn Write, limit: u8) -> Result<Exit, Failure> {
     let server = target::name(context);
-    let reply: TopResponse =
-        context.client().call(TOP, &TopRequest { local: server.is_some(), query: context.query() })?;
+    let reply = context
+        .client()
+        .invoke(methods::HoldfastTop, &TopRequest { local: server.is_some(), query: context.query() })?;
     let rankings = MEASURES.map(|(name, measure)| {
         let mut rows: Vec<&TopRow> = reply.clients.iter().filter(|row| measure(row) > 0).collect();
         rows.sort_by_key(|row| Reverse(measure(row)));

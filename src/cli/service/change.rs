@@ -11,12 +11,13 @@ use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
 use crate::client::body::Node;
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::node_call::{NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::service::ServiceDeleteRequest;
 use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::ErrorKind;
 use crate::wire::entry::catalog::AGENTLESS;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 use super::{ALL_NAMESPACES, Column, NODE, instances_by, print_instances, select, shown_id, unknown};
@@ -51,7 +52,7 @@ pub(super) fn delete(
     let exact = found.as_ref().map_or(id, |one| &one.registration.id);
     let request =
         ServiceDeleteRequest { id: exact.to_owned(), service_name: name.to_owned(), node: node.to_owned(), write };
-    let reply: GenericResponse = context.client().call("ServiceRegistration.DeleteByID", &request)?;
+    let reply = context.client().invoke(methods::ServiceDeleteById, &request)?;
     context.done(out, "Removed instance", id, reply.meta.index)?;
     if !context.json && found.as_ref().is_none_or(|one| !is_agentless(context, &one.registration.node_id)) {
         writeln!(out, "The instance returns only if an agent still has it.")?;
@@ -93,7 +94,7 @@ fn choose(
 /// Whether the node is known to have no agent. The token may lack the permission to find out.
 fn is_agentless(context: &Context, node_id: &str) -> bool {
     let request = NodeSpecificRequest { node_id: node_id.to_owned(), secret_id: String::new(), query: context.query() };
-    let reply = context.client().call::<_, SingleNodeResponse>("Node.GetNode", &request);
+    let reply = context.client().invoke(methods::NodeGetNode, &request);
     reply.is_ok_and(|reply| Node::from_bytes(&reply.node.0).is_ok_and(|node| node.attributes.contains_key(AGENTLESS)))
 }
 
@@ -108,7 +109,7 @@ pub(super) fn maintenance(
     if let Some(own) = one.as_ref().map(|one| &one.registration) {
         (request.service_name, request.port) = (own.service_name.clone(), u16::try_from(own.port).unwrap_or(0));
     }
-    let reply: Result<GenericResponse, Error> = context.client().call("Holdfast.ServiceMaintenance", &request);
+    let reply: Result<GenericResponse, Error> = context.client().invoke(methods::ServiceMaintenance, &request);
     reply.map_err(|error| match error.kind() {
         ErrorKind::NoPathToNode => {
             Failure::Other(format!("the agent of node {node:?} is not connected: start it, or drain the node"))

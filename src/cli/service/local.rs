@@ -19,10 +19,11 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::body::service::UNCONFIRMED;
 use crate::wire::body::service::{
     DRAINING, FAILING, HealthCheck, MAINTENANCE, NODE_DOWN, PASSING, ServiceInstance, ServiceInstancesRequest,
-    ServiceInstancesResponse, ServiceRegistration, ServiceSummary, WARNING,
+    ServiceRegistration, ServiceSummary, WARNING,
 };
 use crate::wire::class::client::{IN_MAINTENANCE, says_drained, says_maintenance};
 use crate::wire::entry::kv::SERF_HEALTH;
+use crate::wire::methods::{self};
 
 use super::{ALL_NAMESPACES, print_info, print_list, query};
 
@@ -89,7 +90,7 @@ fn is_permitted(mut context: Context, global: &Global, namespace: &str, name: &s
     let query = QueryOptions { per_page: 1, ..query(&context, namespace) };
     let request = ServiceInstancesRequest { service_name: name.to_owned(), node_id: String::new(), query };
     Ok(is_connected
-        && match context.client().call::<_, ServiceInstancesResponse>("Holdfast.ServiceInstances", &request) {
+        && match context.client().invoke(methods::ServiceInstances, &request) {
             // A list of all namespaces is filtered, and never denied.
             Ok(reply) => namespace != ALL_NAMESPACES || !reply.instances.is_empty(),
             Err(error) => !error.kind().is_denial(),

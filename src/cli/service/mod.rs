@@ -21,8 +21,9 @@ use crate::client::{Client, Error, Scope, Services};
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::service::UNCONFIRMED;
-use crate::wire::body::service::{MAINTENANCE, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary, WARNING};
+use crate::wire::body::service::{MAINTENANCE, PASSING, ServiceInstance, ServiceSummary, WARNING};
 use crate::wire::class::{ErrorKind, unknown_method};
+use crate::wire::methods::{self};
 
 const ALL_NAMESPACES: &str = "*";
 /// Number of characters after which a table cuts a list of tags.
@@ -107,7 +108,7 @@ pub(super) fn summaries(
 
 fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
     let request = GenericRequest { query: query(context, namespace) };
-    let reply: ServiceListResponse = context.client().call("ServiceRegistration.List", &request)?;
+    let reply = context.client().invoke(methods::ServiceList, &request)?;
     let mut all = Vec::new();
     for group in reply.services {
         // Nomad ignores a prefix, and its order varies between calls.

@@ -8,11 +8,12 @@ use crate::cli::{Context, output};
 use crate::client::Client;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::service::UNCONFIRMED;
-use crate::wire::body::service::health::{SERVICE_HEALTH, ServiceHealth, ServiceHealthResponse};
+use crate::wire::body::service::health::{ServiceHealth, ServiceHealthResponse};
 use crate::wire::body::service::{
     DRAINING, FAILING, MAINTENANCE, NODE_DOWN, PASSING, ServiceSummary, StateCounts, WARNING,
 };
 use crate::wire::class::client::display_text;
+use crate::wire::methods::{self};
 
 use super::{ALL_NAMESPACES, is_unsupported, query};
 
@@ -36,7 +37,7 @@ impl Overview {
     pub(in crate::cli) fn fetch(context: &Context, client: &Client) -> Overview {
         // Any server answers, so that the services are shown while there is no leader.
         let query = QueryOptions { allow_stale: true, ..query(context, ALL_NAMESPACES) };
-        match client.call(SERVICE_HEALTH, &GenericRequest { query }) {
+        match client.invoke(methods::ServiceHealth, &GenericRequest { query }) {
             Ok(ServiceHealthResponse { health, meta }) => {
                 Overview::Known(Report { health, is_outdated: !meta.known_leader })
             }

@@ -16,9 +16,9 @@ use crate::client::Error;
 use crate::client::bound::Process;
 use crate::client::interactive::Interactive;
 use crate::console::log_line;
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::ServerRow;
+use crate::wire::methods::{self};
 
 use self::table::{Route, Table};
 
@@ -105,7 +105,7 @@ fn bound(context: &Context, process: Process, address: &str) -> Context {
 /// Binds a command to the process that answers first. One that cannot name itself, such as Nomad, stays unbound.
 fn bind_called(context: &mut Context) -> Result<(), Failure> {
     let client = context.client();
-    match client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default()) {
+    match client.invoke(methods::HoldfastHealth, &GenericRequest::default()) {
         Ok(reply) => *context = bound(context, Process::of(&reply), client.address()),
         Err(Error::Answered { .. } | Error::Malformed(_)) => {}
         Err(error) => return Err(error.into()),

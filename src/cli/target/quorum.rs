@@ -8,6 +8,7 @@ use crate::cli::{Context, Failure, output};
 use crate::wire::body::operator::OperatorHealthReply;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::ServerRow;
+use crate::wire::methods::{self};
 
 use super::table::{PROBE_TIME_MAX, Table, single};
 
@@ -24,7 +25,7 @@ pub(super) fn confirm_drain(context: &Context, bound: &Context) -> Result<(), Fa
 
     let request = GenericRequest { query: context.fresh_query() };
     let health: Option<OperatorHealthReply> =
-        bound.client().call_within("Operator.ServerHealth", &request, PROBE_TIME_MAX).ok();
+        bound.client().invoke_within(methods::OperatorServerHealth, &request, PROBE_TIME_MAX).ok();
     let votes = |row: &&ServerRow| match &health {
         _ if !table.servers.voters.is_empty() => table.servers.voters.contains(&row.address),
         Some(health) => health.voters.contains(&row.id),

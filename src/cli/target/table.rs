@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::cli::{Context, Failure, output};
 use crate::client::Error;
 use crate::client::bound::Process;
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
+use crate::wire::methods::{self};
 
 /// Time limit for a request whose failure does not end the command.
 pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -50,13 +50,15 @@ impl Table {
 
     fn request(context: &Context) -> Result<Table, Error> {
         let client = context.client();
-        let health: HealthResponse = client.call("Holdfast.Health", &GenericRequest::default())?;
+        let health = client.invoke(methods::HoldfastHealth, &GenericRequest::default())?;
         if !health.region.is_empty() && !context.region.is_empty() && health.region != context.region {
             let own = &health.region;
             return Err(Error::answered(format!("No path to region: this reaches only the servers of {own:?}")));
         }
-        let servers = client
-            .call("Holdfast.Servers", &ServersRequest { known: 0, query: context.query(), ..Default::default() })?;
+        let servers = client.invoke(
+            methods::HoldfastServers,
+            &ServersRequest { known: 0, query: context.query(), ..Default::default() },
+        )?;
         Ok(Table { servers, region: context.region.clone(), called: Process::of(&health) })
     }
 
@@ -149,7 +151,7 @@ pub(super) fn single<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 /// Binds a context to a server at one address, if it answers there.
 fn probe(context: &Context, row: &ServerRow, address: &str, limit: Duration) -> Result<Context, String> {
     let bound = super::bound(context, Process { name: row.name.clone(), is_relay: false }, address);
-    let reply = bound.client().call_within::<_, ServersResponse>("Holdfast.Servers", &ServersRequest::default(), limit);
+    let reply = bound.client().invoke_within(methods::HoldfastServers, &ServersRequest::default(), limit);
     // From another network, the advertised address may lead to a namesake in another cluster.
     let is_same = |other: &ServerRow| other.id == row.id;
     match reply.map_err(|error| error.to_string())?.servers {

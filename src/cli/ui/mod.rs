@@ -29,11 +29,11 @@ use crate::client::{self, Client};
 use crate::console::log_line;
 use crate::edge::sys::entropy;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
-use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{PAGES_ONLY, ServerMembersResponse};
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::patch::replace_fields;
 
@@ -113,7 +113,7 @@ pub(super) fn serve(context: &Context, global: &Global, out: &mut dyn Write, arg
 /// Returns the place of the page of the server or relay that answers.
 fn find(context: &Context, servers: &Client) -> Result<Page, Failure> {
     // Nomad's servers lack the method, and any other failure shows in the next call.
-    let process = servers.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest { query: context.query() });
+    let process = servers.invoke(methods::HoldfastHealth, &GenericRequest { query: context.query() });
     let Some(relay) = process.ok().and_then(|process| process.relay) else { return server_page(context, servers) };
     let url = output::clean(&relay.ui);
     let Some((scheme, rest)) = url.split_once("://") else {
@@ -125,7 +125,7 @@ fn find(context: &Context, servers: &Client) -> Result<Page, Failure> {
 
 fn members(servers: &Client, query: QueryOptions) -> Result<ServerMembersResponse, client::Error> {
     let arguments = replace_fields(&GenericRequest { query }.to_bytes(), &[], &[(PAGES_ONLY, true.to_bytes())]);
-    servers.call("Status.Members", &Raw(arguments.unwrap_or_default()))
+    servers.call(methods::StatusMembers::NAME, &Raw(arguments.unwrap_or_default()))
 }
 
 /// Returns the place of the page of the server that answers.
@@ -152,7 +152,7 @@ fn signed_in(context: &Context, servers: &Client, url: String) -> Result<String,
     if context.token.is_empty() {
         return Ok(url);
     }
-    match servers.call("ACL.UpsertOneTimeToken", &WriteOnly { write: context.write() }) {
+    match servers.invoke(methods::AclUpsertOneTimeToken, &WriteOnly { write: context.write() }) {
         Ok(OneTimeTokenUpsertResponse { one_time_token: Some(token), .. }) => {
             Ok(format!("{url}?ott={}", token.one_time_secret_id))
         }

@@ -9,10 +9,9 @@ use crate::cli::output;
 use crate::cli::server::yes_no;
 use crate::cli::var::{hold, path, query, time, write};
 use crate::cli::{Context, Exit, Failure};
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
-use crate::wire::body::var::{
-    FencesForgetRequest, LockBreakRequest, LockListResponse, LockReadRequest, LockReadResponse, LockStub,
-};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::{FencesForgetRequest, LockBreakRequest, LockReadRequest, LockStub};
+use crate::wire::methods::{self};
 
 /// Runs a `var lock` subcommand, or a command under a lock.
 ///
@@ -25,13 +24,13 @@ pub(crate) fn run(context: &Context, global: &Global, out: &mut dyn Write, args:
         Some(LockCommand::Show { namespace, path }) => show(context, out, namespace, path),
         Some(LockCommand::ForgetFences { namespace }) => {
             let request = FencesForgetRequest { write: write(context, namespace) };
-            let reply: GenericResponse = context.client().call("Holdfast.FencesForget", &request)?;
+            let reply = context.client().invoke(methods::FencesForget, &request)?;
             context.done(out, "Forgot the fences of namespace", namespace, reply.meta.index)
         }
         Some(LockCommand::Break { namespace, path }) => {
             let path = &path::resolve(context, namespace, path);
             let request = LockBreakRequest { path: path.clone(), write: write(context, namespace) };
-            let reply: GenericResponse = context.client().call("Holdfast.LockBreak", &request)?;
+            let reply = context.client().invoke(methods::LockBreak, &request)?;
             context.done(out, "Broke the lock of", path, reply.meta.index)
         }
     }
@@ -41,7 +40,7 @@ pub(crate) fn run(context: &Context, global: &Global, out: &mut dyn Write, args:
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..query(context, namespace) };
-    let reply: LockListResponse = context.client().call("Holdfast.LockList", &GenericRequest { query })?;
+    let reply = context.client().invoke(methods::LockList, &GenericRequest { query })?;
     if reply.locks.is_empty() {
         crate::cli::diagnosis::warn_if_anonymous(context);
     }
@@ -61,7 +60,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
 fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
     let path = &path::resolve(context, namespace, path);
     let request = LockReadRequest { path: path.clone(), query: query(context, namespace) };
-    let reply: LockReadResponse = context.client().call("Holdfast.LockRead", &request)?;
+    let reply = context.client().invoke(methods::LockRead, &request)?;
     let lock = reply.lock.ok_or_else(|| Failure::Other(format!("{path} is not locked and never was")))?;
     let pairs = [
         ("Path", output::clean(&lock.path)),

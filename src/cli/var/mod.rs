@@ -41,9 +41,9 @@ use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
-    Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesListResponse,
-    VariablesReadRequest, VariablesReadResponse,
+    Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest,
 };
+use crate::wire::methods::{self};
 
 /// The namespace when none is named.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
@@ -100,7 +100,7 @@ pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
 /// Reads a variable at the leader.
 fn read(context: &Context, client: &Client, namespace: &str, path: &str) -> Result<Option<Variable>, Error> {
     let request = VariablesReadRequest { path: path.to_owned(), query: query(context, namespace) };
-    Ok(client.call::<_, VariablesReadResponse>("Variables.Read", &request)?.data)
+    Ok(client.invoke(methods::VariablesRead, &request)?.data)
 }
 
 /// Applies the operation `op` to a variable in its namespace. A `fence` of 0 is not checked.
@@ -113,7 +113,7 @@ fn apply(
 ) -> Result<VariablesApplyResponse, Error> {
     let (op, write) = (op.to_owned(), write(context, &var.namespace));
     let request = VariablesApplyRequest { op, var: Some(var), fence, write, ..VariablesApplyRequest::default() };
-    client.call("Variables.Apply", &request)
+    client.invoke(methods::VariablesApply, &request)
 }
 
 /// Prints the confirmation of a write, with its index and its namespace.
@@ -362,7 +362,7 @@ fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> 
     let query = QueryOptions { prefix, filter, per_page: PAGE_ITEMS, ..query(context, namespace) };
     let mut request = GenericRequest { query };
     loop {
-        let reply: VariablesListResponse = client.call("Variables.List", &request)?;
+        let reply = client.invoke(methods::VariablesList, &request)?;
         all.extend(reply.data);
         if reply.meta.next_token.is_empty() {
             return Ok(all);

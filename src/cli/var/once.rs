@@ -15,7 +15,8 @@ use crate::cli::var::time;
 use crate::client;
 use crate::client::lock::Claim;
 use crate::client::pauses::Pauses;
-use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse};
+use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest};
+use crate::wire::methods::{self};
 
 /// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
 pub(super) const ITEM: &str = LAST_RUN_ITEM;
@@ -121,7 +122,7 @@ fn write(connection: &Connection, claim: &Claim, began: WallTime) -> Result<bool
     };
     let (op, write) = ("set".to_owned(), connection.scope().write());
     let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
-    let reply: VariablesApplyResponse = connection.client().call("Variables.Apply", &request)?;
+    let reply = connection.client().invoke(methods::VariablesApply, &request)?;
     Ok(reply.result == "ok")
 }
 

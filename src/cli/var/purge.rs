@@ -15,7 +15,8 @@ use crate::cli::var::{apply, confirmation, path, query, read};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::{TxnOp, Variable, VariableMetadata, VariablesApplyResponse, VariablesListResponse};
+use crate::wire::body::var::{TxnOp, Variable, VariableMetadata, VariablesApplyResponse};
+use crate::wire::methods::{self};
 
 /// Removes one variable, and says whether it was there.
 pub(super) fn one(
@@ -65,7 +66,7 @@ pub(super) fn one(
         return context.print(out, &value, &(text + &history));
     }
     let below = QueryOptions { prefix: format!("{path}/"), per_page: 1, ..query(context, namespace) };
-    let below = client.call::<_, VariablesListResponse>("Variables.List", &GenericRequest { query: below });
+    let below = client.invoke(methods::VariablesList, &GenericRequest { query: below });
     let is_tree = typed.ends_with(['/', '*']) || below.is_ok_and(|below| !below.data.is_empty());
     let of_tree = is_tree.then(|| "to remove the variables below a path, use --recursive".to_owned());
     let hint = appended(Other::Keys.with_name(context, path, "delete").or(of_tree));

@@ -9,8 +9,9 @@ use crate::api::http::read_ops;
 use crate::cli::input;
 use crate::cli::var::{dropped, spec, write};
 use crate::cli::{Context, Exit, Failure, output};
-use crate::wire::body::var::{TxnOp, TxnRequest, TxnResponse, VariableLock};
+use crate::wire::body::var::{TxnOp, TxnRequest, VariableLock};
 use crate::wire::entry::var::VarOpKind;
+use crate::wire::methods::{self};
 
 /// Maximum size of the input, whose JSON may be several times as large as the request.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -47,7 +48,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, namespace: &str, file:
     };
     let mut removed = ops.iter().filter(|op| op.var.is_some()).map(loss).collect::<Result<Vec<_>, _>>()?;
     let request = TxnRequest { ops, write: write(context, namespace) };
-    let reply: TxnResponse = client.call("Holdfast.VariablesTxn", &request)?;
+    let reply = client.invoke(methods::VariablesTxn, &request)?;
     if reply.result != "ok" {
         removed.iter_mut().for_each(Vec::clear);
     }

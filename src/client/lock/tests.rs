@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::tests::fake::{FakeAction, reply, serve};
 use crate::client::{Settings, Speech};
+use crate::wire::body::var::VariablesApplyResponse;
 use crate::wire::msgpack::Msg;
 
 // R8.2: that nobody leads, or that a token has ended, does not say that somebody else has the lock.

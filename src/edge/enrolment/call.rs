@@ -24,10 +24,10 @@ use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, sign
 use crate::wire::chain_only::signature_methods;
 use crate::wire::class::{ErrorKind, split_status, without_hops};
 use crate::wire::enrolment::{
-    ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, LEAVE, LeaveRequest, LeaveResponse, RENEW, RenewRequest,
-    TOO_EARLY,
+    EnrolRequest, EnrolResponse, IssuedCertificate, LeaveRequest, LeaveResponse, RenewRequest, TOO_EARLY,
 };
 use crate::wire::first_byte::{ENROLMENT, FirstByte};
+use crate::wire::methods::{self, RpcMethod, Unary};
 use crate::wire::msgpack::{Bytes, Decoder, Msg, owned};
 use crate::wire::{pem, rpc};
 
@@ -178,7 +178,7 @@ impl EnrolmentClient {
         (request.signing_request, request.name) = (Bytes(signing_request(&new.key)?), new.record.name.clone());
         request.time = crate::edge::sys::clock::wall().unix_seconds();
         request.write.region.clone_from(&new.record.region);
-        self.ask_each(|address| self.call(address, ENROL, &request).map_err(|(error, _)| error))
+        self.ask_each(|address| self.call(address, methods::HoldfastEnrol, &request).map_err(|(error, _)| error))
     }
 
     /// Gets a new certificate for `held`. Returns whether the leader has issued it.
@@ -203,10 +203,10 @@ impl EnrolmentClient {
         let mut stale = request.clone();
         stale.query.allow_stale = true;
         self.ask_each(|address| {
-            let issued: IssuedCertificate = match self.call(address, RENEW, &request) {
+            let issued: IssuedCertificate = match self.call(address, methods::EnrolmentRenew, &request) {
                 // Only the leader can tell for certain that a key is not enrolled.
                 Err((_, ErrorKind::NoLeader)) => {
-                    self.call(address, RENEW, &stale).map_err(|(error, _)| RenewalError {
+                    self.call(address, methods::EnrolmentRenew, &stale).map_err(|(error, _)| RenewalError {
                         kind: error.kind.min(Kind::Failed),
                         text: format!("the cluster has no leader, and {}", error.text),
                     })?
@@ -223,10 +223,13 @@ impl EnrolmentClient {
     /// # Errors
     /// No server has taken it.
     pub(crate) fn leave(&self, held: &Credentials, accepts_risk: bool) -> Result<LeaveResponse, RenewalError> {
-        let mut request =
-            LeaveRequest { proof: Bytes(sponsorship(&held.key, LEAVE)?), accepts_risk, ..Default::default() };
+        let mut request = LeaveRequest {
+            proof: Bytes(sponsorship(&held.key, methods::EnrolmentLeave::NAME)?),
+            accepts_risk,
+            ..Default::default()
+        };
         request.write.region.clone_from(&held.record.region);
-        self.ask_each(|address| self.call(address, LEAVE, &request).map_err(|(error, _)| error))
+        self.ask_each(|address| self.call(address, methods::EnrolmentLeave, &request).map_err(|(error, _)| error))
     }
 
     /// Asks one server after the other, until one succeeds or refuses for good.
@@ -248,10 +251,10 @@ impl EnrolmentClient {
     }
 
     /// Makes one call. An error comes with the kind that the server has given it.
-    fn call<R: Msg>(&self, address: &str, method: &str, request: &impl Msg) -> Result<R, (RenewalError, ErrorKind)> {
+    fn call<M: Unary>(&self, address: &str, _: M, request: &M::Request) -> Result<M::Reply, (RenewalError, ErrorKind)> {
         let message = owned(|e| {
             e.raw(&[FirstByte::Rpc.byte()]);
-            rpc::encode_request_head(e, 1, method);
+            rpc::encode_request_head(e, 1, M::NAME);
             request.encode(e);
         });
         let reply = self.exchange(address, &message).map_err(|error| (transport_error(&error), ErrorKind::Other))?;
@@ -259,7 +262,7 @@ impl EnrolmentClient {
         let mut d = Decoder::new(&reply).within_own_size();
         let head = d.raw().and_then(rpc::decode_reply_head).map_err(malformed)?;
         if head.error.is_empty() {
-            return R::decode(&mut d).map_err(malformed);
+            return Msg::decode(&mut d).map_err(malformed);
         }
         let (status, text) = split_status(without_hops(&head.error)).unwrap_or((500, without_hops(&head.error)));
         let of_server = ErrorKind::of_foreign(&head.error);

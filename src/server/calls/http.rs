@@ -14,6 +14,7 @@ use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::kv::write::too_large;
+use crate::api::methods::FOREIGN;
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
@@ -27,6 +28,7 @@ use crate::state::State;
 use crate::wire::class::ErrorCode;
 use crate::wire::hcl;
 use crate::wire::http::{HttpReply, HttpRequest};
+use crate::wire::methods::{self};
 use crate::wire::patch::{Patch, patched};
 
 use crate::server::conns::http_cache::{CachedResponse, compress};
@@ -174,15 +176,15 @@ impl StreamContext<'_> {
 
     /// Returns the error for a body of `length` bytes, if its route can use none so large.
     fn excess_of(&self, plan: &Plan, (path, is_consul): (&str, bool), length: usize) -> Option<String> {
-        let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
+        let row = if let Plan::Call { method, .. } = plan { method.row() } else { &FOREIGN };
         let has_values = is_consul && !["/v1/agent/", "/v1/session/", "/v1/acl/"].iter().any(|it| path.starts_with(it));
-        let limit = match name {
+        let limit = match () {
             // JSON writes a line break or a quote of a policy's rules as two bytes.
-            "Holdfast.ConsulACLWrite" => 2 * hcl::MAX_TEXT_BYTES + SMALL_BODY_BYTES,
+            _ if row.is(methods::ConsulAclWrite) => 2 * hcl::MAX_TEXT_BYTES + SMALL_BODY_BYTES,
             _ if has_values => self.http.info.agent.max_value_bytes,
             _ if is_consul => SMALL_BODY_BYTES,
-            "Holdfast.KVApply" => self.http.info.agent.max_value_bytes,
-            "Variables.Apply" | "Variables.RenewLock" => {
+            _ if row.is(methods::KvApply) => self.http.info.agent.max_value_bytes,
+            _ if row.is(methods::VariablesApply) || row.is(methods::VariablesRenewLock) => {
                 // A relay knows only the highest limit that its servers can have.
                 let most =
                     if self.settings.is_relay() { VARIABLE_BYTES_MAX } else { self.settings.variables_max_bytes };
@@ -190,8 +192,8 @@ impl StreamContext<'_> {
             }
             _ => return None,
         };
-        (length > limit).then(|| match name {
-            "Holdfast.KVApply" => too_large("value", length, limit, &self.http.info.agent.name),
+        (length > limit).then(|| match () {
+            _ if row.is(methods::KvApply) => too_large("value", length, limit, &self.http.info.agent.name),
             _ if has_values => too_large("request body", length, limit, &self.http.info.agent.name),
             _ => format!("the request body is too large: {length} bytes, the limit is {limit}"),
         })

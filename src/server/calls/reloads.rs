@@ -15,6 +15,7 @@ use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::action;
 use crate::wire::class::with_status;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::text_at;
 
@@ -59,7 +60,7 @@ impl Reloads {
         cx.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
         if self.waiting.is_empty() {
             let result = result.as_ref().map(|_| 0).map_err(String::as_str);
-            audit::without_caller(cx, "Holdfast.Reload", "signal", result);
+            audit::without_caller(cx, methods::HoldfastReload::NAME, "signal", result);
         }
         let result = match result {
             Ok(needs_restart) => ReplyResult::Body(ReloadResponse { reloaded: true, needs_restart }.to_shared()),

@@ -46,11 +46,11 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::body::kv::merged::KV_BATCH;
 use crate::wire::class::server::NOT_REPEATED;
 use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
+use crate::wire::methods::{self};
 use crate::wire::raft::disk::Shortage;
 
 impl Server {
@@ -97,7 +97,7 @@ impl Server {
         };
         let peer = caller.peer;
         let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
-        if method.name == KV_BATCH
+        if method.is(methods::KvBatch)
             && let Some(batch) = self.calls.active(id)
         {
             batch.has_trusted_ports = batch.query.caller.peer != peer;
@@ -245,7 +245,7 @@ impl Server {
         {
             return next;
         }
-        if query.method.name == KV_BATCH && self.calls.active(id).is_some_and(|batch| batch.is_resent()) {
+        if query.method.is(methods::KvBatch) && self.calls.active(id).is_some_and(|batch| batch.is_resent()) {
             return self.on_outcome(now, id, Outcome::Reply(Reply::of(ReplyResult::Error(NOT_REPEATED.to_owned()))));
         }
         if self.settings.enforces_audit && audit::must_announce(context!(self, now), id) {

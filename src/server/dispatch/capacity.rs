@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::api::http::is_health_check;
+use crate::api::methods::Row;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::metric::Id;
@@ -21,9 +22,6 @@ use crate::wire::class::{Class, ErrorKind, with_status};
 use crate::wire::first_byte::FirstByte;
 
 use super::settle::Stage;
-
-/// The methods that a provisional connection may call. None of them waits.
-const PROBES: [&str; 3] = ["Holdfast.Health", "Status.Ping", "Status.Leader"];
 
 impl Server {
     pub(super) fn connection_count(&self) -> usize {
@@ -77,7 +75,7 @@ impl Server {
     /// Decides on an event of a provisional connection. Returns `false` if it is a request that has been refused.
     pub(super) fn admit_provisional(&mut self, now: Instant, conn: ConnId, event: &Event) -> bool {
         let is_probe = match event {
-            Event::Call(call) => PROBES.contains(&call.method.as_str()),
+            Event::Call(call) => Row::of(&call.method).probe,
             Event::Http(request) => is_health_check(request) || request.path == "/v1/metrics",
             Event::HttpHead(_) | Event::Streaming { .. } => false,
             _ => return true,

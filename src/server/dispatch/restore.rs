@@ -18,6 +18,7 @@ use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
 use crate::wire::entry::{Command, CommandTag};
+use crate::wire::methods::{self, RpcMethod};
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
@@ -56,7 +57,7 @@ impl Server {
     pub(super) fn on_restore_action(&mut self, now: Instant, action: RestoreAction) {
         if let RestoreAction::Ended(_, result) | RestoreAction::Tell(_, result) = &action {
             let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
-            audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
+            audit::without_caller(context!(self, now), methods::OperatorSnapshotRestore::NAME, "", index);
         }
         match action {
             RestoreAction::Unpack { run, archive } => {

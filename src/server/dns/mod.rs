@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::dns::{Answer, Lookup, Plan, Question, Reply, Transport, Zone, is_below, offer_recursion};
+use crate::api::methods::Served;
 use crate::api::{self, Caller};
 use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId};
@@ -27,8 +28,9 @@ use crate::base::metric::Id;
 use crate::base::service::zone::DEFAULT_DOMAIN;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
+use crate::wire::body::catalog::{CatalogRequest, Endpoints, view};
 use crate::wire::body::query::{QueryOptions, RouteFields};
+use crate::wire::methods::{self};
 
 use self::recursors::{Recursors, Waiter};
 use self::streams::Streams;
@@ -112,7 +114,7 @@ fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
     let passing = settings.zone.is_only_passing;
     let body =
         CatalogRequest { view, name, passing, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
-    own_call(settings, CATALOG, body)
+    own_call(settings, methods::HoldfastCatalog, body)
 }
 
 fn options(settings: &Settings, token: &Token) -> QueryOptions {
@@ -120,12 +122,12 @@ fn options(settings: &Settings, token: &Token) -> QueryOptions {
 }
 
 /// Returns a call that the DNS port makes.
-fn own_call(settings: &Settings, method: &str, body: Arc<[u8]>) -> Query {
+fn own_call(settings: &Settings, method: impl Served, body: Arc<[u8]>) -> Query {
     // The process reads for itself, so `tls.verify_https_client` does not apply. The name proves no role.
     let has_tls = settings.dial_tls.is_some() || settings.certificates.requires_certificate;
     let tls_names = has_tls.then(|| Arc::from(["listen.dns".to_owned()]));
     let caller = Arc::new(Caller { tls_names, ..Caller::at(([0, 0, 0, 0], 0).into()) });
-    Query { method: api::method(method).expect("the method is in the table"), body, base: 0, caller }
+    Query { method: api::served(method), body, base: 0, caller }
 }
 
 impl Dns {

@@ -15,6 +15,7 @@ use crate::server::context::ServerContext;
 use crate::server::io::Token;
 use crate::server::tables::calls::Origin;
 use crate::wire::body::query::{GenericRequest, RouteFields};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 /// Minimum time between two checks.
@@ -86,7 +87,7 @@ impl NewToken {
             super::query(cx.settings, token, Lookup::Service(service.clone()))
         } else {
             let body = GenericRequest { query: super::options(cx.settings, token) }.to_shared();
-            super::own_call(cx.settings, "ACL.WhoAmI", body)
+            super::own_call(cx.settings, methods::AclWhoAmI, body)
         };
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
         test.call = Some(cx.calls.begin(cx.now, Origin::Dns, query, fields, None));

@@ -1,6 +1,7 @@
 //! Guards a server against callers that enrol or were revoked, and removes the nodes of ended enrolments.
 
 use crate::api::auth::certificates::Role;
+use crate::api::methods::Row;
 use crate::base::id::{ConnId, StreamId};
 use crate::conn::report::Cause;
 use crate::conn::{Answer, RpcCall};
@@ -9,8 +10,8 @@ use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::enrolment::{Enrolled, is_revoked};
 use crate::wire::class::PERMISSION_DENIED;
-use crate::wire::enrolment::{ENROL, LEAVE, RENEW};
 use crate::wire::entry::Command;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::patch::text_at;
 
 impl Enrolled {
@@ -24,21 +25,23 @@ impl Enrolled {
         let now = cx.now;
         let is_enrolling = cx.conns.table.get(id).is_some_and(|(conn, _)| conn.is_enrolling());
         let Some(caller) = cx.conns.caller_of(id) else { return false };
+        let row = Row::of(&call.method);
         let refusal = if self.last_calls.contains(&id) {
             PERMISSION_DENIED
-        } else if [ENROL, RENEW, LEAVE].contains(&&*call.method) {
+        } else if row.enrols {
             // A server has counted the calls that it forwards.
             let is_server = Role::of(&caller, &cx.settings.region) == Role::Server;
-            let is_known = |id: &&str| call.method == RENEW && cx.current_state.load().enrolment_in_force(id).is_ok();
+            let is_known =
+                |id: &&str| row.is(methods::EnrolmentRenew) && cx.current_state.load().enrolment_in_force(id).is_ok();
             if is_server || self.admit(now, caller.peer.ip(), text_at(&call.body, &["ID"]).filter(is_known)) {
                 return true;
             }
             let fields = format_args!(" error=\"too many calls to enrol or renew\"");
-            cx.outputs.refuse_client(now, caller.peer, Cause::OverLimit, ENROL, fields);
+            cx.outputs.refuse_client(now, caller.peer, Cause::OverLimit, methods::HoldfastEnrol::NAME, fields);
             "server is overloaded: this address enrols or renews too often; try again shortly"
         } else if is_enrolling {
             let fields = format_args!(" error=\"a connection without a certificate is only for enrolment\"");
-            cx.outputs.refuse_client(now, caller.peer, Cause::Certificate, ENROL, fields);
+            cx.outputs.refuse_client(now, caller.peer, Cause::Certificate, methods::HoldfastEnrol::NAME, fields);
             PERMISSION_DENIED
         } else {
             return true;
@@ -74,7 +77,7 @@ pub(in crate::server) fn close_revoked(
             cx.outputs.refuse_client(now, caller.peer, Cause::Certificate, "revoked", fields);
             // A caller that has revoked its own profile still gets the answer.
             let is_revoking = matches!(cx.conns.busy(*id, StreamId(0)), Some(StreamUse::Call(call))
-                    if cx.calls.active(call).is_some_and(|it| it.query.method.name == "Holdfast.EnrolmentRevoke"));
+                    if cx.calls.active(call).is_some_and(|it| it.query.method.is(methods::EnrolmentRevoke)));
             if let Some(enrolled) = enrolled.as_mut().filter(|_| is_revoking) {
                 enrolled.last_calls.retain(|other| cx.conns.table.get(*other).is_some());
                 enrolled.last_calls.push(*id);

@@ -8,7 +8,7 @@ use crate::server::context::ServerContext;
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
 use crate::server::tables::identity::Identity;
 use crate::server::tables::parked::Query;
-use crate::wire::body::catalog::CATALOG;
+use crate::wire::methods::{self};
 
 /// Size of the largest request that waits, in bytes. A larger one gains little.
 pub(super) const BYTES_MAX: usize = 4 * 1024;
@@ -44,7 +44,7 @@ pub(super) fn are_judged_alike(one: &Query, other: &Query) -> bool {
 
 /// Whether a call reads Consul's catalog.
 pub(super) fn is_lookup(query: &Query) -> bool {
-    query.method.name == CATALOG
+    query.method.is(methods::HoldfastCatalog)
 }
 
 /// Lets a call wait for its batch.

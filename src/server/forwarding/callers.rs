@@ -20,6 +20,7 @@ use crate::state::State;
 use crate::state::secret::is_digest;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::caller::attach_note;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 use crate::wire::patch::{Patch, patched, text_at};
 
@@ -93,10 +94,12 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
 /// The token is the node's SecretID, which servers understand even if they do not know the [`Note`].
 pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q str> {
     let body = &query.body;
-    let names_it = match query.method.name {
+    let names_it = match query.method {
         // The registration itself contains the secret.
-        "Node.Register" => false,
-        "Node.GetClientAllocs" | "Node.UpdateStatus" => text_at(body, &["NodeID"]) == Some(&*node.id),
+        it if it.is(methods::NodeRegister) => false,
+        it if it.is(methods::NodeGetClientAllocs) || it.is(methods::NodeUpdateStatus) => {
+            text_at(body, &["NodeID"]) == Some(&*node.id)
+        }
         _ => true,
     };
     let shows = text_at(body, &["AuthToken"]).is_some_and(|token| !token.is_empty());
@@ -129,7 +132,7 @@ pub(in crate::server) fn with_shown_secret(
 ///
 /// A node's blocking query waits long at the leader, but its secret shows at once whose connection it is.
 pub(in crate::server) fn early_effects(cx: &mut ServerContext<'_>, id: CallId) -> Vec<Effect> {
-    let active = cx.calls.active(id).filter(|active| active.query.method.name == "Node.GetClientAllocs");
+    let active = cx.calls.active(id).filter(|active| active.query.method.is(methods::NodeGetClientAllocs));
     let Some(active) = active.filter(|active| matches!(active.step(), Step::Forwarded(_))) else { return Vec::new() };
     let (query, fields, state) = (&active.query, &active.fields, cx.current_state.load());
     if fields.region != cx.settings.region || fields.forwarded {
@@ -153,9 +156,9 @@ pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -
     let abroad = (*region != own_region).then(|| Arc::from(region.as_str()));
     // Only a digest from the state may stand in a `ProvenNode`.
     let text = |path: &[&str]| text_at(body, path).filter(|text| !is_digest(text)).map(Arc::<str>::from);
-    let (id, proven) = match active.query.method.name {
+    let (id, proven) = match active.query.method {
         // A registration is accepted only with the node's own secret.
-        "Node.Register" => {
+        it if it.is(methods::NodeRegister) => {
             let Some((id, secret_id)) = text(&["Node", "ID"]).zip(text(&["Node", "SecretID"])) else {
                 return Vec::new();
             };
@@ -163,14 +166,14 @@ pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -
             (id, Some(proven))
         }
         // A heartbeat is accepted only from a caller that has proven to be the node.
-        "Node.UpdateStatus" if abroad.is_none() => {
+        it if it.is(methods::NodeUpdateStatus) && abroad.is_none() => {
             let Some(id) = text(&["NodeID"]) else { return Vec::new() };
             let proven = state.node(&id).map(|node| ProvenNode::of(node));
             let proven = proven.or_else(|| super::node_proof::by_heartbeat(&active.query, &id));
             (id, proven)
         }
         // Only the node gets a reply, so the secret that it showed is valid. A relay has no state to check it against.
-        "Node.GetClientAllocs" if abroad.is_none() => {
+        it if it.is(methods::NodeGetClientAllocs) && abroad.is_none() => {
             let shown = ["SecretID", "AuthToken"].iter().filter_map(|name| text(&[name])).find(|one| !one.is_empty());
             let Some((id, secret_id)) = text(&["NodeID"]).zip(shown) else { return Vec::new() };
             let proven = ProvenNode { id: Arc::clone(&id), secret_id, abroad: None };

@@ -22,6 +22,7 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Origin, Step};
 use crate::server::waiting::holding::loss_limit;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 use super::{Forwarding, Purpose};
@@ -180,7 +181,7 @@ impl Forwarding {
         let next = self.servers.leader().into_iter().chain(others).find(|to| !self.confirmation.probed.contains(*to));
         let Some(to) = next.cloned() else { return };
         let query = QueryOptions { region: cx.settings.region.clone(), ..QueryOptions::default() };
-        let probe = OutboundRequest::call("Status.Leader", GenericRequest { query }.to_shared());
+        let probe = OutboundRequest::of(methods::StatusLeader, &GenericRequest { query });
         self.call(cx, &to, Purpose::Confirmation, probe, Some(Deadline::at(cx.now + loss_limit(cx.settings))));
         self.confirmation.probed.insert(to);
     }

@@ -19,10 +19,11 @@ use crate::forward::outbound::Stage;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Call, Destination, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
-use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, single_reply};
+use crate::wire::body::kv::merged::{Mergeable, MergedResponse, single_reply};
 use crate::wire::class::server::says_batch_is_void;
 use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::entry::kv::BATCH_WRITES_MAX;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
@@ -122,7 +123,7 @@ impl Forwarding {
     ) -> bool {
         let MergedWrites { members, paused_until } = &self.merged;
         let active = cx.calls.active(id).filter(|_| *paused_until <= cx.now);
-        let active = active.filter(|active| active.query.method.name == KV_APPLY && active.stamp.is_none());
+        let active = active.filter(|active| active.query.method.is(methods::KvApply) && active.stamp.is_none());
         let Some(query) = active.map(|active| active.query.clone()) else { return false };
         let Some(write) = Mergeable::of(&query.body) else { return false };
         let port = query.caller.peer.port();
@@ -157,7 +158,8 @@ impl Forwarding {
         let may_send = members.len() > 1 && self.known_leader(cx).elsewhere && !self.servers.leader_has_failed();
         let leader = self.servers.leader().filter(|_| may_send).cloned();
         let oldest = waiting(cx.calls, members[0]).map(|active| (active.fields.clone(), active.retries));
-        let (Some(leader), Some((fields, retries)), Ok(method)) = (leader, oldest, api::method(KV_BATCH)) else {
+        let method = api::served(methods::KvBatch);
+        let (Some(leader), Some((fields, retries))) = (leader, oldest) else {
             return members.into_iter().for_each(|id| cx.calls.resume(id, Next::Route));
         };
         let query =

@@ -37,6 +37,7 @@ use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket};
 use crate::forward::servers::{Neighbour, Servers};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, patched};
 
@@ -299,7 +300,8 @@ impl Forwarding {
         for (region, _) in self.servers.table() {
             let Some(address) = self.servers.drawn(&region, cx.rng).pop() else { continue };
             let patch = Patch { forwarded: true, region: Some(&region), ..Patch::default() };
-            let outgoing = OutboundRequest::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
+            let outgoing =
+                OutboundRequest::call(methods::StatusPeers::NAME, patched(&[], &patch).unwrap_or_default().into());
             self.call(cx, &address, Purpose::Peers(region), outgoing, None);
         }
     }

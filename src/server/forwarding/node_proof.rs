@@ -15,6 +15,7 @@ use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::state::secret::is_digest;
+use crate::wire::methods::{self};
 use crate::wire::patch::text_at;
 
 use super::callers::effects_of;
@@ -22,7 +23,9 @@ use super::callers::effects_of;
 /// Returns whether a relay forwards this blocking query without its wait, because the reply will prove the node or add
 /// its secret to an identity.
 pub(super) fn is_wanted(active: &ActiveCall, settings: &Settings, state: &State) -> bool {
-    if !settings.is_relay() || active.fields.min_query_index == 0 || active.query.method.name != "Node.GetClientAllocs"
+    if !settings.is_relay()
+        || active.fields.min_query_index == 0
+        || !active.query.method.is(methods::NodeGetClientAllocs)
     {
         return false;
     }

@@ -15,6 +15,7 @@ use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::status::NodeConnQueryResponse;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
@@ -125,7 +126,7 @@ impl Forwarding {
         let request = NodeSpecificRequest { node_id: to_node.node_id.to_string(), query, ..Default::default() };
         let body: Arc<[u8]> = request.to_shared();
         for address in &others {
-            let outgoing = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
+            let outgoing = OutboundRequest::call(methods::StatusHasNodeConn::NAME, Arc::clone(&body));
             self.call(cx, address, Purpose::NodeSearch(ask), outgoing, Some(Deadline::at(cx.now + ASK_LIMIT)));
         }
         self.searches.end(ask)

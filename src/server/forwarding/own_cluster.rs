@@ -12,6 +12,7 @@ use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::{Forwarding, Purpose};
@@ -71,7 +72,13 @@ impl Forwarding {
     ) -> bool {
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let body = ServersRequest { query, ..ServersRequest::default() }.to_bytes();
-        let ticket = self.outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Holdfast.Servers", &body));
+        let ticket = self.outbound.call_over(
+            cx.now,
+            &mut cx.conns.table,
+            conn,
+            purpose,
+            (methods::HoldfastServers::NAME, &body),
+        );
         ticket.map(|ticket| self.outbound.set_deadline(ticket, Some(Deadline::at(cx.now + CHECK_LIMIT)))).is_some()
     }
 

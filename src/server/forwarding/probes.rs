@@ -14,6 +14,7 @@ use crate::forward::reachability::{LATE, ProbeResult};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::{Forwarding, Purpose};
@@ -39,7 +40,7 @@ impl Forwarding {
             self.enforce_deadlines(cx);
         }
         while let Some((to, deadline)) = self.servers.reachability.begin_probe(cx.now) {
-            let method = if self.fronts_nomad() { "Status.Leader" } else { "Status.Ping" };
+            let method = if self.fronts_nomad() { methods::StatusLeader::NAME } else { methods::StatusPing::NAME };
             let region = cx.settings.region.clone();
             let query = QueryOptions { region, allow_stale: true, ..QueryOptions::default() };
             let request = OutboundRequest::call(method, GenericRequest { query }.to_shared());

@@ -15,7 +15,7 @@ use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
 use crate::server::tables::calls::Destination;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::class::NO_LEADER;
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self};
 
 use super::{Forwarding, Purpose};
 
@@ -121,7 +121,7 @@ impl Forwarding {
             return;
         }
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
-        let ping = OutboundRequest::call("Status.Ping", GenericRequest { query }.to_shared());
+        let ping = OutboundRequest::of(methods::StatusPing, &GenericRequest { query });
         let ping = self.call(cx, &to, Purpose::MovePing, ping, None);
         let server = Unconfirmed { ping, deadline: cx.now + attempt_limit(cx.settings), calls: BTreeSet::from([id]) };
         if let Some(earlier) = self.queries.unconfirmed.insert(to, server) {

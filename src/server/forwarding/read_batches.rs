@@ -16,7 +16,8 @@ use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
-use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_replies, with_other_keys};
+use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, split_key, split_replies, with_other_keys};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
@@ -87,7 +88,9 @@ impl ReadBatches {
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let Some((origin, active)) = cx.calls.origin_and_active(id) else { return false };
         // The DNS port merges its equal lookups itself.
-        if active.query.method.name != KV_READ && !(matches!(origin, Origin::Http { .. }) && is_lookup(&active.query)) {
+        if !active.query.method.is(methods::KvRead)
+            && !(matches!(origin, Origin::Http { .. }) && is_lookup(&active.query))
+        {
             return false;
         }
         let Some(in_progress) = self.in_progress.count(active) else { return false };

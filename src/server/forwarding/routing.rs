@@ -17,6 +17,7 @@ use crate::server::waiting::holding;
 use crate::wire::body::query::TOKEN_INDEX;
 use crate::wire::class::server::NOT_REPEATED;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::methods::{self};
 use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
@@ -132,12 +133,13 @@ impl Forwarding {
             return Next::fail(NOT_REPEATED);
         }
         let is_rpc = matches!(origin, Origin::Rpc { .. });
-        let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
-        if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
+        let (method, row) = (active.query.method.name, active.query.method.row());
+        let caller = Arc::clone(&active.query.caller);
+        if cx.leader.standing == Standing::Revoked && !row.is(methods::HoldfastHealth) {
             return Next::fail(revoked(cx));
         }
         // The probes of a container ask for the leader.
-        if method == "Status.Leader" && self.is_own_server_outside(cx.settings) {
+        if row.is(methods::StatusLeader) && self.is_own_server_outside(cx.settings) {
             return Next::fail(OWN_SERVER_OUTSIDE);
         }
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {

@@ -9,7 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::ActiveCall;
-use crate::wire::body::kv::merged::KV_BATCH;
+use crate::wire::methods::{self};
 
 use super::batching::{InProgress, await_batch, fits, waiting};
 use super::pace::WritePace;
@@ -43,7 +43,7 @@ impl WriteBatches {
 
     /// Notes how long the leader took to answer a call.
     pub(super) fn on_reply(&mut self, active: &ActiveCall, took: Duration) {
-        if active.query.method.name == KV_BATCH || (active.query.method.row().batched && fits(active)) {
+        if active.query.method.is(methods::KvBatch) || (active.query.method.row().batched && fits(active)) {
             self.pace.on_completed(took);
         }
     }

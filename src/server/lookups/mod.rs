@@ -32,8 +32,8 @@ use crate::server::forwarding::Forwarding;
 use crate::server::tables::calls::{Origin, Step};
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
-use crate::wire::body::catalog::CATALOG;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER};
+use crate::wire::methods::{self};
 use crate::wire::patch::replace_fields;
 
 use self::reads::{Reads, StaleResult};
@@ -118,7 +118,7 @@ impl Lookups {
         let (now, is_enabled) = (cx.now, cx.settings.relay.as_ref().map_or_else(is_dns, |relay| relay.stale_lookups));
         let Some(active) = cx.calls.active(id).filter(|active| is_enabled && active.unparsed.is_none()) else { return };
         let Some(request) = Request::of(&active.query).map(Arc::new) else { return };
-        if active.fix_wait(now, cx.settings).is_none() && active.query.method.name == CATALOG {
+        if active.fix_wait(now, cx.settings).is_none() && active.query.method.is(methods::HoldfastCatalog) {
             active.last_reply = self.reads.cache.body(&request.key);
         }
         let accepts_old = !active.fields.consistent && active.fields.seen == 0;

@@ -18,6 +18,7 @@ use crate::server::context::leader::Standing;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::wire::body::query::{GenericRequest, QueryOptions, TOKEN_INDEX};
 use crate::wire::class::ErrorCode;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{number_at, replace_fields};
 
@@ -139,7 +140,9 @@ impl Reads {
             None => forwarding.servers.toward_leader(cx.rng),
             Some(_) => forwarding.servers.alive_drawn(cx.rng).pop(),
         };
-        if let Some(ticket) = to.and_then(|to| self.send(cx, forwarding, &to, request, ("ACL.WhoAmI", &body))) {
+        if let Some(ticket) =
+            to.and_then(|to| self.send(cx, forwarding, &to, request, (methods::AclWhoAmI::NAME, &body)))
+        {
             self.calls.insert(ticket, Call::Expiry(Arc::clone(request)));
             self.verifying.insert(credentials, ticket);
         }

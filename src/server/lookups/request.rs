@@ -7,20 +7,13 @@ use ring::digest::{SHA256, digest};
 
 use crate::server::tables::identity::Identity;
 use crate::server::tables::parked::Query;
-use crate::wire::body::catalog::{CATALOG, view};
+use crate::wire::body::catalog::view;
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
 use crate::wire::body::session::SEEN;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Encoder, Msg};
 use crate::wire::patch::{replace_fields, text_at};
 
-/// The methods that look up services.
-const METHODS: [&str; 5] = [
-    CATALOG,
-    "ServiceRegistration.GetService",
-    "ServiceRegistration.List",
-    "Holdfast.ServiceInstances",
-    "Holdfast.ServiceSummaries",
-];
 /// The fields of a request that affect only when and where it is answered. All others are part of its [`Key`].
 const TIMING_FIELDS: [&str; 5] = ["MinQueryIndex", "MaxQueryTime", "AllowStale", CONSISTENT, SEEN];
 
@@ -50,12 +43,12 @@ pub(super) struct Request {
 impl Request {
     /// Returns `None` if the query is not a lookup of services.
     pub(super) fn of(query: &Query) -> Option<Request> {
-        if !METHODS.contains(&query.method.name) {
+        if !query.method.row().lookup {
             return None;
         }
         let body = replace_fields(&query.body, &TIMING_FIELDS, &[("AllowStale", true.to_bytes())])?;
         let mut options = QueryOptions::from_bytes(&body).ok()?;
-        if query.method.name == CATALOG {
+        if query.method.is(methods::HoldfastCatalog) {
             // The catalog has one namespace, and a refusal concerns only the service or node that was asked for.
             let kind = if text_at(&body, &["View"]) == Some(view::NODE_ENDPOINTS) { "//" } else { "/" };
             options.namespace = [kind, text_at(&body, &["Name"]).unwrap_or_default()].concat();

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use crate::api::methods::RelayRequest;
 use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
 use crate::server::context::ServerContext;
@@ -17,14 +18,13 @@ use crate::server::tables::parked::Query;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status, without_prefixes};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 use crate::{api, wire_structs};
 
-use super::calls::{Permission, RelayRequest};
+use super::calls::Permission;
 
-/// The method that identifies a token.
-pub(super) const WHO_AM_I: &str = "ACL.WhoAmI";
 /// The accessor that servers without ACLs give every caller.
 pub(super) const ACLS_DISABLED: &str = "acls-disabled";
 /// The accessor of a caller without a token.
@@ -45,13 +45,13 @@ wire_structs! {
 
 impl Permission {
     /// Returns a method that needs exactly this permission and has no effect.
-    fn test_method(self, at_nomad: bool) -> &'static str {
+    fn test_method(self, at_nomad: bool) -> &'static api::Method {
         match (self, at_nomad) {
-            (Permission::AgentRead, false) => "Holdfast.AgentSelf",
-            (Permission::AgentRead, true) => "Agent.Host",
-            (Permission::AgentWrite, false) => "Holdfast.Join",
-            (Permission::AgentWrite, true) => "Agent.Profile",
-            (Permission::OperatorRead, _) => "Operator.SchedulerGetConfiguration",
+            (Permission::AgentRead, false) => api::served(methods::AgentSelf),
+            (Permission::AgentRead, true) => api::served(methods::AgentHost),
+            (Permission::AgentWrite, false) => api::served(methods::HoldfastJoin),
+            (Permission::AgentWrite, true) => api::served(methods::AgentProfile),
+            (Permission::OperatorRead, _) => api::served(methods::OperatorSchedulerGetConfiguration),
         }
     }
 }
@@ -81,20 +81,20 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
         return decided(accessor, Err(with_status(403, NOT_LOCAL)));
     }
     accessor.clone_into(&mut active.accessor);
-    ask(cx, id, WHO_AM_I)
+    ask(cx, id, api::served(methods::AclWhoAmI))
 }
 
 /// Handles the answer to a command's question, whose method was `asked`. Returns `None` if the servers are asked again.
 pub(in crate::server) fn on_answer(
     cx: &mut ServerContext<'_>,
-    (id, asked): (CallId, &str),
+    (id, asked): (CallId, &api::Method),
     (answer, kind): (&ReplyResult, ErrorKind),
     at_nomad: bool,
 ) -> Option<Verdict> {
     let active = cx.calls.active(id)?;
-    let request = RelayRequest::of(active.query.method.name)?;
+    let request = active.query.method.row().at_relay?;
     let result = match answer {
-        ReplyResult::Body(body) if asked == WHO_AM_I => match token_in(body) {
+        ReplyResult::Body(body) if asked.is(methods::AclWhoAmI) => match token_in(body) {
             Some(token) => {
                 active.accessor = token.accessor_id;
                 if token.kind != "management" && active.accessor != ACLS_DISABLED {
@@ -121,7 +121,7 @@ pub(in crate::server) fn on_answer(
 }
 
 /// Calls `method` at the servers with the token of a command. The verdict must wait for the answer.
-fn ask(cx: &mut ServerContext<'_>, id: CallId, method: &str) -> Option<Verdict> {
+fn ask(cx: &mut ServerContext<'_>, id: CallId, method: &'static api::Method) -> Option<Verdict> {
     let command = &cx.calls.active(id)?.query;
     let (auth_token, caller) = (token_of(command).to_owned(), Arc::clone(&command.caller));
     // A caller must not be able to choose a region whose servers are more generous.
@@ -129,12 +129,7 @@ fn ask(cx: &mut ServerContext<'_>, id: CallId, method: &str) -> Option<Verdict> 
         QueryOptions { region: cx.settings.region.clone(), allow_stale: true, auth_token, ..QueryOptions::default() };
     let body = TokenQuery { profile: "cmdline".to_owned(), query }.to_shared();
     let fields = route_fields(&body, 0).ok()?;
-    cx.calls.ask(
-        cx.now,
-        Origin::Command(id),
-        Query { method: api::method(method).ok()?, body, base: 0, caller },
-        fields,
-    );
+    cx.calls.ask(cx.now, Origin::Command(id), Query { method, body, base: 0, caller }, fields);
     None
 }
 

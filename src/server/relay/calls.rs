@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::api::methods::RelayRequest;
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::health::RelayInfo;
 use crate::wire::body::operator::{AgentSelfResponse, RelayMoveRequest, RelayResponse, RelayServer};
@@ -25,43 +26,7 @@ pub(super) enum Permission {
     OperatorRead,
 }
 
-/// A request that a relay serves itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum RelayRequest {
-    /// Answer a ping.
-    Ping,
-    /// Return the health conditions and the relay's [`info`].
-    Health,
-    /// Return the configuration; see [`agent_self`].
-    AgentSelf,
-    /// List the connections.
-    Connections,
-    /// Return the relay's status [`table`].
-    Table,
-    /// Move traffic off a server; see [`server_to_leave`].
-    Leave,
-    /// Reload the configuration.
-    Reload,
-    /// Finish the calls in progress and exit.
-    Drain,
-}
-
 impl RelayRequest {
-    /// Returns the request that a method stands for, or `None` if the relay forwards the method.
-    pub(in crate::server) fn of(method: &str) -> Option<RelayRequest> {
-        Some(match method {
-            "Status.Ping" => RelayRequest::Ping,
-            "Holdfast.Health" => RelayRequest::Health,
-            "Holdfast.AgentSelf" => RelayRequest::AgentSelf,
-            "Holdfast.Connections" => RelayRequest::Connections,
-            "Holdfast.Relay" => RelayRequest::Table,
-            "Holdfast.RelayMove" => RelayRequest::Leave,
-            "Holdfast.Reload" => RelayRequest::Reload,
-            "Holdfast.Drain" => RelayRequest::Drain,
-            _ => return None,
-        })
-    }
-
     /// Returns the permission that the caller needs, if any.
     pub(super) fn permission(self) -> Option<Permission> {
         match self {

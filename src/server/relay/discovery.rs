@@ -38,6 +38,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::says_closed_unanswered;
 use crate::wire::class::{ErrorKind, unknown_method};
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
 use crate::wire::patch::has_field;
 
@@ -395,7 +396,7 @@ impl Discovery {
     /// Returns a query for a server's table.
     fn table_query(&self, known: u64, query: QueryOptions) -> OutboundRequest {
         let request = ServersRequest { known, query, challenge: self.terms.challenge(), ..ServersRequest::default() };
-        OutboundRequest { is_for_any_cluster: true, ..OutboundRequest::call("Holdfast.Servers", request.to_shared()) }
+        OutboundRequest { is_for_any_cluster: true, ..OutboundRequest::of(methods::HoldfastServers, &request) }
     }
 }
 
@@ -452,7 +453,7 @@ impl Discovery {
         let outgoing = if self.is_nomad(&to, &forwarding.servers) {
             // Without a region, a server answers for its own, so that a wrong one is found out by `server_rules`.
             let query = QueryOptions { region: String::new(), ..query };
-            let request = OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared());
+            let request = OutboundRequest::of(methods::StatusPeers, &GenericRequest { query });
             OutboundRequest { is_for_any_cluster: true, ..request }
         } else {
             self.table_query(known, query)

@@ -22,6 +22,7 @@ use crate::conn::report::Cause;
 use crate::forward::outbound::OutboundResult;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use self::session::{Action, NodeSession, Step};
@@ -248,7 +249,10 @@ impl NodeSessions {
         // lags would answer one without tying the connection to the node, where Nomad refuses it.
         let body = introduction(cx, &one.node, servers.are_nomad && one.is_moving());
         let purpose = Purpose::NodeSession(Arc::clone(node_id), conn);
-        if outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body)).is_none() {
+        if outbound
+            .call_over(cx.now, &mut cx.conns.table, conn, purpose, (methods::NodeGetClientAllocs::NAME, &body))
+            .is_none()
+        {
             self.on_ended(cx, node_id, conn);
         }
     }

@@ -25,10 +25,11 @@ use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::class::{Class, ErrorKind};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, patched};
 
-use super::authorization::{ACLS_DISABLED, ANONYMOUS, WHO_AM_I, token_in};
+use super::authorization::{ACLS_DISABLED, ANONYMOUS, token_in};
 
 /// Interval between inquiries while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -140,10 +141,10 @@ impl ServerRules {
         self.token = cx.settings.relay.as_ref().map(|relay| relay.token.clone()).unwrap_or_default();
         let auth_token = self.token.0.clone();
         let (method, region) = match self.question {
-            Question::Token => (WHO_AM_I, cx.settings.region.clone()),
-            Question::Origins => ("Holdfast.AgentSelf", cx.settings.region.clone()),
-            Question::Region => ("Holdfast.Health", String::new()),
-            Question::Regions => ("Region.List", String::new()),
+            Question::Token => (methods::AclWhoAmI::NAME, cx.settings.region.clone()),
+            Question::Origins => (methods::AgentSelf::NAME, cx.settings.region.clone()),
+            Question::Region => (methods::HoldfastHealth::NAME, String::new()),
+            Question::Regions => (methods::RegionList::NAME, String::new()),
         };
         let query = QueryOptions { region, allow_stale: true, auth_token, ..QueryOptions::default() };
         // A server refuses a forwarded call for another region, even if it knows that region.

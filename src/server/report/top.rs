@@ -14,8 +14,9 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::usage::ranking::{Row, reduce};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::top::{MissingServer, TOP, TopRequest, TopResponse};
+use crate::wire::body::top::{MissingServer, TopRequest, TopResponse};
 use crate::wire::class::with_status;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 /// Time after which a server that has not answered is reported as missing.
@@ -49,7 +50,8 @@ impl TopCalls {
         let (mut asked, mut gathered) = (0, TopResponse::default());
         for server in others {
             if server.is_alive
-                && let Some(request) = forwarding.request_as(cx, &query.caller, &region, (TOP, &body))
+                && let Some(request) =
+                    forwarding.request_as(cx, &query.caller, &region, (methods::HoldfastTop::NAME, &body))
             {
                 let deadline = Deadline::at(cx.now + ASK_LIMIT);
                 forwarding.call(cx, &server.address, Purpose::Top(id), request, Some(deadline));
@@ -93,7 +95,7 @@ pub(in crate::server) fn add_relay_rows(cx: &mut ServerContext<'_>, id: CallId, 
     if cx
         .calls
         .active(id)
-        .is_some_and(|active| active.query.method.name == TOP && active.is_for_own_region(cx.settings))
+        .is_some_and(|active| active.query.method.is(methods::HoldfastTop) && active.is_for_own_region(cx.settings))
         && let ReplyResult::Body(body) = &reply.result
         && let Ok(of_servers) = TopResponse::from_bytes(body)
     {

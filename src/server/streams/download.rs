@@ -16,11 +16,11 @@ use crate::base::metric::Id;
 use crate::base::progress::extended;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::wire::methods::{self};
 
 use super::ServedStreams;
 use super::context::StreamContext;
 
-const SAVE: &str = "Operator.SnapshotSave";
 /// Time without progress after which a download is aborted.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of simultaneous downloads whose archives do not count as unread bytes. Further large ones are refused.
@@ -108,8 +108,9 @@ impl ServedStreams {
             return self.send_last(cx, key, stream_error::response(429, text).into());
         }
         // Any reader may export, and must not keep a snapshot from being saved.
-        let is_save = self.by_key.get(key).is_some_and(|served| served.method.name == SAVE);
-        let rivals = self.by_key.iter().filter(|(_, served)| !is_save || served.method.name == SAVE);
+        let is_save = self.by_key.get(key).is_some_and(|served| served.method.row().is(methods::OperatorSnapshotSave));
+        let rivals =
+            self.by_key.iter().filter(|(_, served)| !is_save || served.method.row().is(methods::OperatorSnapshotSave));
         let downloads = rivals.filter_map(|(_, served)| served.download.as_ref());
         let others = downloads.filter(|download| download.is_exempt).count();
         let is_exempt = others < EXEMPT_MAX;

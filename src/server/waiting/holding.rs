@@ -14,7 +14,6 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Step};
 use crate::state::State;
-use crate::wire::body::catalog::CATALOG;
 use crate::wire::body::query::HOLD_LEFT;
 use crate::wire::patch::number_at;
 
@@ -67,10 +66,10 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
 
 /// Whether a call is a blocking query of Consul's API whose index this replica has never given out.
 pub(in crate::server) fn is_ahead(active: &ActiveCall, state: &ArcSwap<State>, ctx: &Ctx) -> bool {
-    let (index, name) = (active.fields.min_query_index, active.query.method.name);
+    let index = active.fields.min_query_index;
     // An empty state replies with 1, and the indexes around a loss of the database have replies of their own.
     index > 1
-        && (name == CATALOG || name.starts_with("Holdfast.KV"))
+        && active.query.method.row().of_consul
         && index > state.load().api_index().0
         && ctx.skipped_indexes.iter().all(|skipped| !(skipped.start..=skipped.end).contains(&index))
 }

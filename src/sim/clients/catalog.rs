@@ -1,9 +1,9 @@
 //! A client that registers and removes services without an agent, and creates Consul sessions that name checks.
 
-use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
 use crate::base::service::CheckStatus;
 use crate::sim::agents::registrants::FIRST_PORT;
 use crate::sim::context::SimContext;
+use crate::wire::body::agentless::{DeregisterRequest, RegisterRequest};
 use crate::wire::body::kv::KvSessionCreateRequest;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
@@ -68,11 +68,14 @@ impl CatalogRequest {
                     checks: vec![check],
                     ..CatalogRegistration::default()
                 };
-                (CATALOG_REGISTER, RegisterRequest { definitions: Vec::new(), registration, write }.to_bytes())
+                (
+                    "Holdfast.CatalogRegister",
+                    RegisterRequest { definitions: Vec::new(), registration, write }.to_bytes(),
+                )
             }
             CatalogRequest::Deregister { node, instance, check } => {
                 let removal = CatalogRemoval { node: node.into(), service_id: instance.into(), check_id: check.into() };
-                (CATALOG_DEREGISTER, DeregisterRequest { has_own_token: false, removal, write }.to_bytes())
+                ("Holdfast.CatalogDeregister", DeregisterRequest { has_own_token: false, removal, write }.to_bytes())
             }
             CatalogRequest::Session { ref node_id, ref check } => {
                 let (node_id, checks) = (node_id.as_str().into(), vec![check.clone()]);

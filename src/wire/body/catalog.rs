@@ -9,7 +9,6 @@ use crate::wire_structs;
 
 use super::query::{QueryMeta, QueryOptions};
 
-pub(crate) const CATALOG: &str = "Holdfast.Catalog";
 /// The name and the ID of the service as which the servers appear.
 pub(crate) const SERVERS_SERVICE: &str = "consul";
 

@@ -4,6 +4,8 @@ pub mod absent;
 pub mod acl;
 pub mod agent;
 #[cfg(feature = "core")]
+pub(crate) mod agentless;
+#[cfg(feature = "core")]
 pub(crate) mod catalog;
 #[cfg(feature = "core")]
 pub(crate) mod consul_acl;

@@ -33,9 +33,6 @@ pub(crate) const NODE_HELD: &str = "the node is held by another machine, or by a
 pub(crate) fn ping_interval(fleet: usize) -> Duration {
     Duration::from_millis(fleet as u64 / 8).clamp(PING_INTERVAL, PING_INTERVAL_MAX)
 }
-/// The method that replaces all instances of a node, and the one that replaces some.
-pub(crate) const PUBLISH: &str = "Holdfast.ServicePublish";
-pub(crate) const PUBLISH_PART: &str = "Holdfast.ServicePublishPart";
 
 wire_structs! {
     /// The checks in a publication.

@@ -13,7 +13,6 @@ use crate::wire_structs;
 
 use super::query::QueryOptions;
 
-pub(crate) const AGENT_SERVICE: &str = "Holdfast.AgentService";
 /// The field of an instance for whose change a read waits, if the read has its present value as its note.
 pub(crate) const CONTENT_HASH: &str = "ContentHash";
 /// Maximum length of an instance's token. Without ACLs any text is accepted, and every publication repeats it.

@@ -4,9 +4,6 @@ use crate::wire_structs;
 
 use super::query::QueryOptions;
 
-/// The name of the method.
-pub(crate) const TOP: &str = "Holdfast.Top";
-
 /// The address or method of a row that sums up lighter rows.
 pub(crate) const OTHER: &str = "(other)";
 

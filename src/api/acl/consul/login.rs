@@ -10,19 +10,19 @@ use serde_json::json;
 use crate::api::acl::enabled;
 use crate::api::acl::jwt::Jwt;
 use crate::api::acl::jwt::config::JwtConfig;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded};
 use crate::api::auth::access::{Identity, identify};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::memory::smallest_limit;
 use crate::api::outcome::{Finish, KeyWait, Outcome};
-use crate::api::{Ctx, Request, portions};
+use crate::api::{Ctx, portions};
 use crate::base::health::{Condition, Severity};
 use crate::state::State;
 use crate::state::acl::consul_tables::{ConsulTables, login_bytes, no_method};
 use crate::wire::body::consul_acl::{ConsulLoginRequest, ConsulToken, kind};
-use crate::wire::body::operator::WriteOnly;
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::entry::Command;
+use crate::wire::methods::{ConsulLogin, ConsulLogout};
 
 use super::binding;
 use super::methods::NEEDED_KEYS_WAIT;
@@ -50,8 +50,8 @@ fn invalid(why: &str) -> HandlerError {
 }
 
 /// Holdfast.ConsulLogin. It ignores the caller's token.
-pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let ConsulLoginRequest { auth_method, bearer_token, meta, .. } = arguments(request)?;
+pub(in crate::api) fn login(request: &Call<'_, ConsulLogin>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ConsulLoginRequest { auth_method, bearer_token, meta, .. } = request.arguments()?;
     enabled(ctx)?;
     let tables = state.consul_acl();
     let method = tables.method(&auth_method).ok_or_else(|| denied(no_method(&auth_method)))?;
@@ -145,9 +145,8 @@ pub(crate) fn condition(state: &State, ctx: &Ctx) -> Option<Condition> {
     Some(Condition { severity, ..Condition::degraded("login_tokens", cause, REMEDY) })
 }
 
-/// Holdfast.ConsulLogout.
-pub(in crate::api) fn logout(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: WriteOnly = arguments(request)?;
+pub(in crate::api) fn logout(request: &Call<'_, ConsulLogout>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     enabled(ctx)?;
     let identity = identify(&args.write.auth_token, state, ctx).map(|access| access.identity);
     let Ok(identity @ Identity::Token(_)) = identity else { return Err(denied("ACL not found")) };

@@ -18,8 +18,9 @@ use crate::wire::body::consul_acl::{
     HIDDEN_SECRET, MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
 };
 use crate::wire::body::node::go_time_unix_nanos;
-use crate::wire::body::query::{GenericRequest, QueryMeta};
+use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{ErrorKind, with_status};
+use crate::wire::methods::{ConsulAclRead, ConsulAclSelf};
 
 use self::authority::Authority;
 pub(in crate::api) use self::authority::may_see_written;
@@ -27,15 +28,14 @@ pub(crate) use self::methods::key_updates;
 pub(crate) use self::names::check_template;
 pub(in crate::api) use self::write::write;
 use super::{INITIAL_TOKEN_NAME, enabled, watch_keys};
-use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, blocking, body, coded};
 use crate::api::auth::access::{Identity, identify_for_consul};
 use crate::api::auth::stored::reveal;
 use crate::api::memory::check_list;
-use crate::api::{Ctx, Request};
 
-/// Holdfast.ConsulACLRead.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ConsulAclReadRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, ConsulAclRead>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (authority, _) = Authority::Reads.require(&args.query.auth_token, state, ctx)?;
     if !args.kind.is_empty() && !kind::ALL.contains(&args.kind.as_str()) {
         return Err(coded(400, format_args!("Kind must be empty, or one of {}", kind::ALL.join(", "))));
@@ -48,7 +48,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let mut found = selected(&args, authority, state, ctx)?;
         found.tokens.extend(initial_tokens(&args, authority, state, ctx)?);
-        Ok(body(&ConsulAclResponse { meta, ..found }))
+        Ok(request.reply(&ConsulAclResponse { meta, ..found }))
     })
 }
 
@@ -106,8 +106,8 @@ pub(in crate::api) fn finish(kind: &str, id: &str, index: Index, state: &State, 
 }
 
 /// Holdfast.ConsulACLSelf. One of holdfast's own tokens is shown in Consul's form.
-pub(in crate::api) fn own(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn own(request: &Call<'_, ConsulAclSelf>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     enabled(ctx)?;
     let secret = &args.query.auth_token;
     // Consul's clients look for the first words.
@@ -120,7 +120,11 @@ pub(in crate::api) fn own(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     };
     let secret_id = if secret.is_empty() { ANONYMOUS_SECRET } else { secret }.to_owned();
     blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |meta| {
-        Ok(body(&ConsulAclResponse { tokens: vec![ConsulToken { secret_id, ..token }], meta, ..Default::default() }))
+        Ok(request.reply(&ConsulAclResponse {
+            tokens: vec![ConsulToken { secret_id, ..token }],
+            meta,
+            ..Default::default()
+        }))
     })
 }
 

@@ -10,20 +10,20 @@ use crate::state::acl::consul::ConsulRules;
 use crate::state::acl::consul_tables::ConsulTables;
 use crate::state::secret::is_digest;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity,
-    ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES,
-    kind, mode,
+    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole,
+    ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, kind, mode,
 };
 use crate::wire::entry::Command;
+use crate::wire::methods::ConsulAclWrite;
 
 use super::authority::Authority;
 use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
 use super::{methods, shown_token};
-use crate::api::answer::{HandlerResult, arguments, coded};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerResult, coded};
 use crate::api::auth::owner::Owner;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::{Ctx, Request};
 
 /// Maximum number of links and identities of a role or a token.
 const LINKS_MAX: usize = 1024;
@@ -32,9 +32,8 @@ const RESERVED_ID_START: &str = "00000000-0000-0000-0000-0000000000";
 
 type Checked<T = ()> = Result<T, String>;
 
-/// Holdfast.ConsulACLWrite.
-pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ConsulAclWriteRequest = arguments(request)?;
+pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let (authority, access) = Authority::Writes.require(&args.write.auth_token, state, ctx)?;
     let (mode, mut changes) = (args.mode.trim_end_matches(mode::EXTENDED), args.changes);
     // A copy may give a token another secret, and the datacenter decides which policies restrict a management token.

@@ -7,8 +7,9 @@ use crate::api::http::reply::{json_bytes_reply, refusal, text_reply};
 use crate::api::http::routes::PlanResult;
 use crate::base::service::{CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, action};
+use crate::wire::body::registration::{AgentServiceRequest, action};
 use crate::wire::http::HttpReply;
+use crate::wire::methods::{self};
 
 use super::{ConsulRendering, ConsulRequest, check, registration, token_in};
 
@@ -80,7 +81,7 @@ impl ConsulRequest<'_> {
             }
             _ => {}
         }
-        self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
+        self.call(methods::AgentService, &call, ConsulRendering::Agent)
     }
 
     fn agent_list(&self, action: &str) -> PlanResult {
@@ -90,7 +91,7 @@ impl ConsulRequest<'_> {
         self.only("GET")?;
         let mut call = self.agent_request(action, "");
         call.query.filter = self.query.text("filter");
-        self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
+        self.call(methods::AgentService, &call, ConsulRendering::Agent)
     }
 
     fn agent_service(&self, id: &str) -> PlanResult {
@@ -119,7 +120,7 @@ impl ConsulRequest<'_> {
                 if action == action::READ_SERVICE {
                     (call.note, call.query.max_query_time) = (self.query.text("hash"), self.query.wait()?);
                 }
-                self.call(AGENT_SERVICE, &call, kind)
+                self.call(methods::AgentService, &call, kind)
             }
         }
     }

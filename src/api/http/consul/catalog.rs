@@ -6,12 +6,13 @@ use serde_json::{Map, Value};
 
 use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::routes::PlanResult;
-use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
 use crate::base::service::{CheckStatus, in_field};
+use crate::wire::body::agentless::{DeregisterRequest, RegisterRequest};
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::service::InstanceDetails;
 use crate::wire::json::go_duration_text;
+use crate::wire::methods::{self};
 
 use super::registration::{Object, Parsed, extras, parse, refuse_mesh};
 use super::{ConsulRendering, ConsulRequest};
@@ -33,7 +34,7 @@ impl ConsulRequest<'_> {
         let (registration, definitions) = parse(&self.request.body, registration)?;
         self.require_own_datacenter(&registration.datacenter)?;
         let arguments = RegisterRequest { definitions, registration, write: self.write() };
-        self.call(CATALOG_REGISTER, &arguments, ConsulRendering::True)
+        self.call(methods::CatalogRegister, &arguments, ConsulRendering::True)
     }
 
     /// Plans `catalog/deregister`.
@@ -43,7 +44,7 @@ impl ConsulRequest<'_> {
         self.require_own_datacenter(&datacenter)?;
         let has_own_token = !self.write_with_own_token().auth_token.is_empty();
         let arguments = DeregisterRequest { has_own_token, removal, write: self.write() };
-        self.call(CATALOG_DEREGISTER, &arguments, ConsulRendering::True)
+        self.call(methods::CatalogDeregister, &arguments, ConsulRendering::True)
     }
 
     fn require_own_datacenter(&self, name: &str) -> Result<(), Refusal> {

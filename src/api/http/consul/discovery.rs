@@ -6,9 +6,10 @@ use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::routes::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, RaftConfigurationRequest, view};
+use crate::wire::body::catalog::{CatalogRequest, RaftConfigurationRequest, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::msgpack::Raw;
+use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 
 use super::{ConsulRendering, ConsulRequest};
 
@@ -57,9 +58,9 @@ impl ConsulRequest<'_> {
     pub(super) fn raft_configuration(&self) -> PlanResult {
         self.only("GET")?;
         let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call(
-            "Operator.RaftGetConfiguration",
-            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
+        self.call_with_body(
+            methods::OperatorRaftGetConfiguration,
+            RaftConfigurationRequest { is_for_consul: true, query: self.read()? }.to_bytes(),
             kind,
         )
     }
@@ -68,7 +69,11 @@ impl ConsulRequest<'_> {
     pub(super) fn autopilot_health(&self) -> PlanResult {
         self.only("GET")?;
         let kind = ConsulRendering::Autopilot { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call("Operator.ServerHealth", &RaftConfigurationRequest { is_for_consul: true, query: self.read()? }, kind)
+        self.call_with_body(
+            methods::OperatorServerHealth,
+            RaftConfigurationRequest { is_for_consul: true, query: self.read()? }.to_bytes(),
+            kind,
+        )
     }
 
     /// Plans a read of network coordinates, of which there are none.
@@ -107,7 +112,8 @@ impl ConsulRequest<'_> {
             node_meta,
             query: QueryOptions { filter: self.query.text("filter"), ..query },
         };
-        let mut plan = self.call(CATALOG, &Raw(arguments.to_sparse()), ConsulRendering::Catalog)?;
+        let mut plan =
+            self.call_with_body(methods::HoldfastCatalog, arguments.to_sparse().to_vec(), ConsulRendering::Catalog)?;
         // One compressed response serves all watchers of a list, and is far cheaper to send to each.
         if let Plan::Call { view, .. } = &mut plan {
             view.gzip = arguments.query.min_query_index > 0 && accepts_gzip(self.request);

@@ -13,7 +13,8 @@ use crate::api::http::routes::PlanResult;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::outcome::Redacted;
 use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION, Member};
-use crate::wire::body::registration::{AGENT_SERVICE, action};
+use crate::wire::body::registration::action;
+use crate::wire::methods::{self};
 
 use super::{ConsulRendering, ConsulRequest};
 
@@ -108,7 +109,7 @@ impl ConsulRequest<'_> {
             return Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") });
         }
         let question = self.agent_request(action::READ_METRICS, info.agent.node_name());
-        self.call(AGENT_SERVICE, &question, ConsulRendering::Metrics { prometheus })
+        self.call(methods::AgentService, &question, ConsulRendering::Metrics { prometheus })
     }
 
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault
@@ -140,7 +141,7 @@ impl ConsulRequest<'_> {
         if node.is_some() && !agent.lacks_acls {
             let mut call = self.agent_request(action::READ_SELF, name);
             call.note = json.to_string();
-            return self.call(AGENT_SERVICE, &call, ConsulRendering::Agent);
+            return self.call(methods::AgentService, &call, ConsulRendering::Agent);
         }
         Ok(Plan::Reply(json_reply(200, json.to_string(), self.query.has("pretty"))))
     }

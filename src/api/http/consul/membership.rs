@@ -2,10 +2,12 @@
 
 use crate::api::http::reply::refusal;
 use crate::api::http::routes::PlanResult;
-use crate::api::node::leave::{ForceLeaveRequest, NODE_FORCE_LEAVE};
+use crate::wire::body::agentless::ForceLeaveRequest;
 use crate::wire::body::operator::RaftPeerRequest;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::body::registration::{AGENT_SERVICE, TOKEN_BYTES_MAX, action};
+use crate::wire::body::registration::{TOKEN_BYTES_MAX, action};
+use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 
 use super::{ConsulRendering, ConsulRequest, registration, token_in};
 
@@ -52,7 +54,7 @@ impl ConsulRequest<'_> {
         }
         let mut call = self.agent_request(action, self.info.agent.node_name());
         call.note = note;
-        self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
+        self.call(methods::AgentService, &call, ConsulRendering::Agent)
     }
 
     /// Plans `agent/force-leave/NODE`. The node is always pruned.
@@ -62,7 +64,7 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "Missing node name"));
         }
         let arguments = ForceLeaveRequest { node: node.to_owned(), write: self.write_with_own_token() };
-        self.call(NODE_FORCE_LEAVE, &arguments, ConsulRendering::Empty)
+        self.call(methods::NodeForceLeave, &arguments, ConsulRendering::Empty)
     }
 
     /// Plans `operator/raft/peer`.
@@ -76,6 +78,6 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));
         }
         let arguments = RaftPeerRequest { id, address, write: self.write_with_own_token() };
-        self.call("Operator.RaftRemovePeerByID", &arguments, ConsulRendering::Empty)
+        self.call_with_body(methods::OperatorRaftRemovePeerById, arguments.to_bytes(), ConsulRendering::Empty)
     }
 }

@@ -19,7 +19,8 @@ mod stored;
 
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::kv::write::too_large;
-use crate::api::{self, UnknownMethod};
+use crate::api::methods::Served;
+use crate::api::{self};
 use crate::base::ascii::split_at_byte;
 use crate::wire::body::kv::{
     KvListRequest, KvOperation, KvSessionNodeRequest, KvSessionReadRequest, KvSessionRequest, KvTxnReadRequest,
@@ -28,6 +29,7 @@ use crate::wire::body::kv::{
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::http::HttpRequest;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Bytes, Msg, SparseMap, owned};
 
 pub(crate) use self::catalog::read_registration;
@@ -179,16 +181,15 @@ impl<'a> ConsulRequest<'a> {
         WriteRequest { region: self.info.region.to_string(), auth_token: self.token(), ..WriteRequest::default() }
     }
 
-    fn call(&self, name: &str, arguments: &impl Msg, kind: ConsulRendering) -> PlanResult {
-        self.call_with_body(name, arguments.to_bytes(), kind)
+    fn call<M: Served>(&self, method: M, arguments: &M::Request, kind: ConsulRendering) -> PlanResult {
+        self.call_with_body(method, arguments.to_bytes(), kind)
     }
 
     /// Plans a call without compression. Go's client always offers gzip, which would cost more than the call.
-    fn call_with_body(&self, name: &str, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
-        let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+    fn call_with_body(&self, method: impl Served, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
         let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));
         let view = RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind };
-        Ok(Plan::Call { method, body, marks: SessionFields::default(), view })
+        Ok(Plan::Call { method: api::served(method), body, marks: SessionFields::default(), view })
     }
 
     /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.
@@ -232,7 +233,7 @@ impl<'a> ConsulRequest<'a> {
             let query = ReadOptions { prefix: key, ..options }.into();
             let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), redirect, query };
             let names = ConsulRendering::Names { may_be_empty: key.is_empty() };
-            return self.call("Holdfast.KVList", &arguments, if keys_only { names } else { ConsulRendering::Entries });
+            return self.call(methods::KvList, &arguments, if keys_only { names } else { ConsulRendering::Entries });
         }
         let kind = if self.query.has("raw") { ConsulRendering::Raw } else { ConsulRendering::Entries };
         let key = named(key)?;
@@ -243,7 +244,7 @@ impl<'a> ConsulRequest<'a> {
                 options.add_to(map.text("Key", &key));
             });
         });
-        self.call_with_body("Holdfast.KVRead", body, kind)
+        self.call_with_body(methods::KvRead, body, kind)
     }
 
     fn put(&self, key: &str) -> PlanResult {
@@ -292,15 +293,14 @@ impl<'a> ConsulRequest<'a> {
                 });
             });
         });
-        self.call_with_body("Holdfast.KVApply", body, ConsulRendering::Applied)
+        self.call_with_body(methods::KvApply, body, ConsulRendering::Applied)
     }
 
     fn txn(&self) -> PlanResult {
         self.only("PUT")?;
         self.check_write(&[])?;
         self.check_size("request body")?;
-        let call =
-            |ops| self.call("Holdfast.KVTxn", &KvWriteRequest { ops, write: self.write() }, ConsulRendering::Txn);
+        let call = |ops| self.call(methods::KvTxn, &KvWriteRequest { ops, write: self.write() }, ConsulRendering::Txn);
         let ops = bodies::operations(self.body(|| call(Vec::new()))?)?;
         let has = |is: fn(KvVerb) -> bool| ops.iter().filter_map(|op| KvVerb::from_word(&op.verb)).any(is);
         // A large body is read only once its call has begun as a write.
@@ -308,7 +308,7 @@ impl<'a> ConsulRequest<'a> {
             return call(ops);
         }
         let query = QueryOptions { min_query_index: 0, ..self.read()? };
-        self.call("Holdfast.KVTxnRead", &KvTxnReadRequest { ops, query }, ConsulRendering::TxnRead)
+        self.call(methods::KvTxnRead, &KvTxnReadRequest { ops, query }, ConsulRendering::TxnRead)
     }
 
     fn check_size(&self, what: &str) -> Result<(), Refusal> {
@@ -328,32 +328,33 @@ impl<'a> ConsulRequest<'a> {
             ("create", "") => {
                 self.only("PUT")?;
                 let arguments = bodies::session(&self.request.body, &self.info.agent, self.write())?;
-                let has_checks = arguments.checks.as_ref().is_some_and(|checks| checks.ids().next().is_some());
-                let method = if has_checks { "Holdfast.KVSessionCreateChecked" } else { "Holdfast.KVSessionCreate" };
-                self.call(method, &arguments, ConsulRendering::SessionId)
+                match arguments.checks.as_ref().is_some_and(|checks| checks.ids().next().is_some()) {
+                    true => self.call(methods::KvSessionCreateChecked, &arguments, ConsulRendering::SessionId),
+                    false => self.call(methods::KvSessionCreate, &arguments, ConsulRendering::SessionId),
+                }
             }
             ("renew", _) => {
                 self.only("PUT")?;
-                self.call("Holdfast.KVSessionRenew", &of_session(), ConsulRendering::Sessions)
+                self.call(methods::KvSessionRenew, &of_session(), ConsulRendering::Sessions)
             }
             ("destroy", _) => {
                 self.only("PUT")?;
-                self.call("Holdfast.KVSessionDestroy", &of_session(), ConsulRendering::True)
+                self.call(methods::KvSessionDestroy, &of_session(), ConsulRendering::True)
             }
             ("info", _) => {
                 self.only("GET")?;
                 let arguments = KvSessionReadRequest { id: id.to_owned(), query: self.read()? };
-                self.call("Holdfast.KVSessionRead", &arguments, ConsulRendering::Sessions)
+                self.call(methods::KvSessionRead, &arguments, ConsulRendering::Sessions)
             }
             ("node", "") => Err(refusal(400, "Missing node name")),
             ("node", name) => {
                 self.only("GET")?;
                 let arguments = KvSessionNodeRequest { node: name.to_owned(), query: self.read()? };
-                self.call("Holdfast.KVSessionNode", &arguments, ConsulRendering::Sessions)
+                self.call(methods::KvSessionNode, &arguments, ConsulRendering::Sessions)
             }
             ("list", "") => {
                 self.only("GET")?;
-                self.call("Holdfast.KVSessionList", &GenericRequest { query: self.read()? }, ConsulRendering::Sessions)
+                self.call(methods::KvSessionList, &GenericRequest { query: self.read()? }, ConsulRendering::Sessions)
             }
             _ => Err(self.not_served()),
         }

@@ -13,6 +13,7 @@ use crate::wire::body::namespace::{
 };
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::operator::WriteOnly;
+use crate::wire::methods::{self};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -28,11 +29,11 @@ pub(super) static ACL: &[Route] = &[
     Route { pattern: "policy/*", plan: policy },
     Route { pattern: "tokens", plan: tokens },
     Route { pattern: "token", plan: put_token },
-    Route { pattern: "token/self", plan: |ask| ask.get("ACL.WhoAmI", Rendering::Caller) },
+    Route { pattern: "token/self", plan: |ask| ask.get(methods::AclWhoAmI, Rendering::Caller) },
     Route { pattern: "token/onetime", plan: one_time_token },
     Route { pattern: "token/onetime/exchange", plan: exchange },
     Route { pattern: "token/*", plan: token },
-    Route { pattern: "roles", plan: |ask| ask.get("ACL.ListRoles", Rendering::List("ACLRoles")) },
+    Route { pattern: "roles", plan: |ask| ask.get(methods::AclListRoles, Rendering::List("ACLRoles")) },
     Route { pattern: "role", plan: put_role },
     Route { pattern: "role/name/:", plan: role_by_name },
     Route { pattern: "role/*", plan: role },
@@ -41,7 +42,7 @@ pub(super) static ACL: &[Route] = &[
 
 /// Below `/v1/namespaces`.
 pub(super) static NAMESPACES: &[Route] =
-    &[Route { pattern: "", plan: |ask| ask.get("Namespace.ListNamespaces", Rendering::List("Namespaces")) }];
+    &[Route { pattern: "", plan: |ask| ask.get(methods::ListNamespaces, Rendering::List("Namespaces")) }];
 
 /// Below `/v1/namespace`.
 pub(in crate::api::http) static NAMESPACE: &[Route] =
@@ -51,14 +52,14 @@ fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let mut arguments = AclBootstrapRequest::default();
     if !ask.request.body.is_empty() {
-        arguments = ask.body_or("ACL.Bootstrap", "failed to decode request body: ", shapes::BOOTSTRAP)?;
+        arguments = ask.body_or(methods::AclBootstrap, "failed to decode request body: ", shapes::BOOTSTRAP)?;
     }
     arguments.write = ask.write();
-    ask.call("ACL.Bootstrap", &arguments, Rendering::TokenWritten)
+    ask.call(methods::AclBootstrap, &arguments, Rendering::TokenWritten)
 }
 
 fn policies(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get("ACL.ListPolicies", Rendering::List("Policies"))
+    ask.get(methods::AclListPolicies, Rendering::List("Policies"))
 }
 
 fn policy(ask: &RouteRequest<'_>) -> PlanResult {
@@ -66,17 +67,17 @@ fn policy(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Policy", "ACL policy not found");
-            ask.call("ACL.GetPolicy", &AclPolicySpecificRequest { name, query: ask.read()? }, shown)
+            ask.call(methods::AclGetPolicy, &AclPolicySpecificRequest { name, query: ask.read()? }, shown)
         }
         "PUT" | "POST" => {
-            let policy: AclPolicy = ask.body("ACL.UpsertPolicies", shapes::POLICY)?;
+            let policy: AclPolicy = ask.body(methods::AclUpsertPolicies, shapes::POLICY)?;
             ask.check_name("ACL policy name", &policy.name)?;
             let arguments = AclPolicyUpsertRequest { policies: vec![policy], write: ask.write() };
-            ask.call("ACL.UpsertPolicies", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::AclUpsertPolicies, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         "DELETE" => {
             let arguments = AclPolicyDeleteRequest { names: vec![name], write: ask.write() };
-            ask.call("ACL.DeletePolicies", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::AclDeletePolicies, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
@@ -85,12 +86,16 @@ fn policy(ask: &RouteRequest<'_>) -> PlanResult {
 fn tokens(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let global_only = ask.query.bool("global").unwrap_or(None).unwrap_or(false);
-    ask.call("ACL.ListTokens", &AclTokenListRequest { global_only, query: ask.read()? }, Rendering::List("Tokens"))
+    ask.call(
+        methods::AclListTokens,
+        &AclTokenListRequest { global_only, query: ask.read()? },
+        Rendering::List("Tokens"),
+    )
 }
 
 fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut token: AclToken = ask.body("ACL.UpsertTokens", shapes::TOKEN)?;
+    let mut token: AclToken = ask.body(methods::AclUpsertTokens, shapes::TOKEN)?;
     ask.check_name("ACL token accessor", &token.accessor_id)?;
     if token.create_time.0.is_empty() {
         token.create_time = go_zero_time();
@@ -98,7 +103,7 @@ fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
     // Go's zero time means that there is none.
     token.expiration_time = token.expiration_time.filter(|time| !time.0.is_empty() && *time != go_zero_time());
     let arguments = AclTokenUpsertRequest { tokens: vec![token], write: ask.write() };
-    ask.call("ACL.UpsertTokens", &arguments, Rendering::TokenWritten)
+    ask.call(methods::AclUpsertTokens, &arguments, Rendering::TokenWritten)
 }
 
 fn token(ask: &RouteRequest<'_>) -> PlanResult {
@@ -106,12 +111,12 @@ fn token(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let arguments = AclTokenSpecificRequest { accessor_id, query: ask.read()? };
-            ask.call("ACL.GetToken", &arguments, Rendering::Token)
+            ask.call(methods::AclGetToken, &arguments, Rendering::Token)
         }
         "PUT" | "POST" => put_token(ask),
         "DELETE" => {
             let arguments = AclTokenDeleteRequest { accessor_ids: vec![accessor_id], write: ask.write() };
-            ask.call("ACL.DeleteTokens", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::AclDeleteTokens, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
@@ -120,29 +125,33 @@ fn token(ask: &RouteRequest<'_>) -> PlanResult {
 fn one_time_token(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let arguments = WriteOnly { write: ask.write() };
-    ask.call("ACL.UpsertOneTimeToken", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::AclUpsertOneTimeToken, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 fn exchange(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut arguments: OneTimeTokenExchangeRequest = ask.body("ACL.ExchangeOneTimeToken", shapes::EXCHANGE)?;
+    let mut arguments: OneTimeTokenExchangeRequest = ask.body(methods::AclExchangeOneTimeToken, shapes::EXCHANGE)?;
     arguments.write = ask.write();
-    ask.call("ACL.ExchangeOneTimeToken", &arguments, Rendering::Exchanged)
+    ask.call(methods::AclExchangeOneTimeToken, &arguments, Rendering::Exchanged)
 }
 
 fn put_role(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let role: AclRole = ask.body("ACL.UpsertRoles", shapes::ROLE)?;
+    let role: AclRole = ask.body(methods::AclUpsertRoles, shapes::ROLE)?;
     ask.check_name("ACL role ID", &role.id)?;
     let arguments = AclRoleUpsertRequest { roles: vec![role], allow_missing_policies: false, write: ask.write() };
-    ask.call("ACL.UpsertRoles", &arguments, Rendering::First("ACLRoles"))
+    ask.call(methods::AclUpsertRoles, &arguments, Rendering::First("ACLRoles"))
 }
 
 const ROLE: Rendering = Rendering::Item("ACLRole", "ACL role not found");
 
 fn role_by_name(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("ACL.GetRoleByName", &AclRoleByNameRequest { name: ask.part(0).to_owned(), query: ask.read()? }, ROLE)
+    ask.call(
+        methods::AclGetRoleByName,
+        &AclRoleByNameRequest { name: ask.part(0).to_owned(), query: ask.read()? },
+        ROLE,
+    )
 }
 
 fn role(ask: &RouteRequest<'_>) -> PlanResult {
@@ -154,11 +163,11 @@ fn role(ask: &RouteRequest<'_>) -> PlanResult {
         _ => {}
     }
     match ask.method() {
-        "GET" => ask.call("ACL.GetRoleByID", &AclRoleByIdRequest { id, query: ask.read()? }, ROLE),
+        "GET" => ask.call(methods::AclGetRoleById, &AclRoleByIdRequest { id, query: ask.read()? }, ROLE),
         "PUT" | "POST" => put_role(ask),
         "DELETE" => {
             let arguments = AclRoleDeleteRequest { ids: vec![id], write: ask.write() };
-            ask.call("ACL.DeleteRolesByID", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::AclDeleteRolesById, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
@@ -167,17 +176,17 @@ fn role(ask: &RouteRequest<'_>) -> PlanResult {
 fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let mut arguments: IntroductionTokenRequest =
-        ask.body("ACL.CreateClientIntroductionToken", shapes::INTRODUCTION)?;
+        ask.body(methods::AclCreateClientIntroductionToken, shapes::INTRODUCTION)?;
     arguments.write = ask.write();
-    ask.call("ACL.CreateClientIntroductionToken", &arguments, Rendering::Only(&["JWT"]))
+    ask.call(methods::AclCreateClientIntroductionToken, &arguments, Rendering::Only(&["JWT"]))
 }
 
 fn put_namespace(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let namespace: Namespace = ask.body("Namespace.UpsertNamespaces", shapes::NAMESPACE)?;
+    let namespace: Namespace = ask.body(methods::UpsertNamespaces, shapes::NAMESPACE)?;
     ask.check_name("Namespace name", &namespace.name)?;
     let arguments = NamespaceUpsertRequest { namespaces: vec![namespace], write: ask.write() };
-    ask.call("Namespace.UpsertNamespaces", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::UpsertNamespaces, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
@@ -185,12 +194,12 @@ fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Namespace", "Namespace not found");
-            ask.call("Namespace.GetNamespace", &NamespaceSpecificRequest { name, query: ask.read()? }, shown)
+            ask.call(methods::GetNamespace, &NamespaceSpecificRequest { name, query: ask.read()? }, shown)
         }
         "PUT" | "POST" => put_namespace(ask),
         "DELETE" => {
             let arguments = NamespaceDeleteRequest { namespaces: vec![name], write: ask.write() };
-            ask.call("Namespace.DeleteNamespaces", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::DeleteNamespaces, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }

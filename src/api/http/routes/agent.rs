@@ -4,10 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::api::served;
 use crate::wire::body::agent::MonitorRequest;
+use crate::wire::body::agentless::MemberRequest;
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire_structs;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
@@ -18,12 +21,13 @@ use crate::api::http::{Plan, StreamBody};
 
 /// Below `/v1/status`.
 pub(super) static STATUS: &[Route] = &[
-    Route { pattern: "leader", plan: |ask| ask.get("Status.Leader", Rendering::Whole(MetaHeaders::None)) },
-    Route { pattern: "peers", plan: |ask| ask.get("Status.Peers", Rendering::Strings) },
+    Route { pattern: "leader", plan: |ask| ask.get(methods::StatusLeader, Rendering::Whole(MetaHeaders::None)) },
+    Route { pattern: "peers", plan: |ask| ask.get(methods::StatusPeers, Rendering::Strings) },
 ];
 
 /// Below `/v1/regions`.
-pub(super) static REGIONS: &[Route] = &[Route { pattern: "", plan: |ask| ask.get("Region.List", Rendering::Strings) }];
+pub(super) static REGIONS: &[Route] =
+    &[Route { pattern: "", plan: |ask| ask.get(methods::RegionList, Rendering::Strings) }];
 
 /// Below `/v1/metrics`.
 pub(super) static METRICS: &[Route] = &[Route { pattern: "", plan: metrics }];
@@ -34,7 +38,7 @@ pub(super) static EVENT: &[Route] = &[Route { pattern: "stream", plan: events }]
 /// Below `/v1/agent`.
 pub(super) static AGENT: &[Route] = &[
     Route { pattern: "health", plan: health },
-    Route { pattern: "members", plan: |ask| ask.get("Status.Members", Rendering::Members) },
+    Route { pattern: "members", plan: |ask| ask.get(methods::StatusMembers, Rendering::Members) },
     Route { pattern: "self", plan: agent_self },
     Route { pattern: "servers", plan: servers },
     Route { pattern: "join", plan: join },
@@ -59,7 +63,7 @@ fn no_workers(ask: &RouteRequest<'_>, none: &str) -> PlanResult {
 /// Answers the readiness probe, which fails while this server is unavailable.
 pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["GET", "HEAD"])?;
-    ask.call("Holdfast.Health", &GenericRequest { query: ask.local()? }, Rendering::Ready)
+    ask.call(methods::HoldfastHealth, &GenericRequest { query: ask.local()? }, Rendering::Ready)
 }
 
 fn health(ask: &RouteRequest<'_>) -> PlanResult {
@@ -71,12 +75,12 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(500, "{\"client\":{\"ok\":false,\"message\":\"client not enabled\"}}"));
     }
     let query = ask.local()?;
-    ask.call("Holdfast.Health", &GenericRequest { query }, Rendering::Health { client })
+    ask.call(methods::HoldfastHealth, &GenericRequest { query }, Rendering::Health { client })
 }
 
 fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.AgentSelf", &GenericRequest { query: ask.local()? }, Rendering::AgentSelf)
+    ask.call(methods::AgentSelf, &GenericRequest { query: ask.local()? }, Rendering::AgentSelf)
 }
 
 /// Refuses `/v1/agent/servers`: only client agents keep a server list.
@@ -86,15 +90,6 @@ fn servers(ask: &RouteRequest<'_>) -> PlanResult {
     Err(refusal(501, INVALID_METHOD))
 }
 
-wire_structs! {
-    /// Arguments of Holdfast.Join and Holdfast.ForceLeave.
-    pub struct MemberRequest {
-        /// The address to join, or the server that is to leave.
-        name: String = "Name",
-        ..query: QueryOptions,
-    }
-}
-
 fn join(ask: &RouteRequest<'_>) -> PlanResult {
     ask.not_for_nomad()?;
     ask.put_only()?;
@@ -102,7 +97,7 @@ fn join(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "missing address to join"));
     }
     let request = MemberRequest { name: ask.query.text("address").to_owned(), query: ask.read()? };
-    ask.call("Holdfast.Join", &request, Rendering::Whole(MetaHeaders::None))
+    ask.call(methods::HoldfastJoin, &request, Rendering::Whole(MetaHeaders::None))
 }
 
 fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
@@ -113,12 +108,12 @@ fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
     }
     ask.query.bool("prune").map_err(|_| refusal(400, "invalid prune value"))?;
     let request = MemberRequest { name: ask.query.text("node").to_owned(), query: ask.read()? };
-    ask.call("Holdfast.ForceLeave", &request, Rendering::Empty(MetaHeaders::None))
+    ask.call(methods::ForceLeave, &request, Rendering::Empty(MetaHeaders::None))
 }
 
 fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("Holdfast.Reload", &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
+    ask.call(methods::HoldfastReload, &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
 }
 
 /// Requests the host information of a node or of a Nomad server.
@@ -130,7 +125,7 @@ fn host(ask: &RouteRequest<'_>) -> PlanResult {
         ask.not_for_nomad()?;
     }
     let arguments = HostRequest { node_id, server_id, query: ask.read()? };
-    ask.call("Agent.Host", &arguments, Rendering::Whole(MetaHeaders::None))
+    ask.call_with_body(served(methods::AgentHost), arguments.to_bytes(), Rendering::Whole(MetaHeaders::None))
 }
 
 fn metrics(ask: &RouteRequest<'_>) -> PlanResult {
@@ -159,7 +154,7 @@ fn events(ask: &RouteRequest<'_>) -> PlanResult {
         topics.insert("*".to_owned(), vec!["*".to_owned()]);
     }
     let arguments = EventStreamRequest { topics, index, query: ask.non_blocking()? };
-    ask.stream("Event.Stream", &arguments, StreamBody::Events)
+    ask.stream(methods::EventStream, &arguments, StreamBody::Events)
 }
 
 fn monitor(ask: &RouteRequest<'_>) -> PlanResult {
@@ -186,5 +181,5 @@ fn monitor(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "Cannot target node and server simultaneously"));
     }
     let body = if arguments.plain_text { StreamBody::MonitorPlain } else { StreamBody::MonitorJson };
-    ask.stream("Agent.Monitor", &arguments, body)
+    ask.stream(methods::AgentMonitor, &arguments, body)
 }

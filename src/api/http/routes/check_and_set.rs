@@ -4,8 +4,10 @@
 //! servers ignore `cas` on their paths.
 
 use crate::api::check_and_set::Guard;
+use crate::api::methods::Served;
 use crate::wire::body::acl::{AclPolicy, AclRole};
 use crate::wire::body::namespace::Namespace;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::{Encoder, Fields, Msg, Raw};
 
 use super::{PlanResult, RouteRequest};
@@ -18,39 +20,45 @@ const EMPTY: Rendering = Rendering::Empty(MetaHeaders::Write);
 /// `/v1/holdfast/policy/:name`.
 pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() == "DELETE" {
-        return call(ask, "Holdfast.PolicyDeleteCas", "Names", &ask.part(0).to_owned(), EMPTY);
+        return call(ask, methods::PolicyDeleteCas, "Names", &ask.part(0).to_owned(), EMPTY);
     }
     ask.put_only()?;
-    let policy: AclPolicy = ask.body("Holdfast.PolicyCas", shapes::POLICY)?;
+    let policy: AclPolicy = ask.body(methods::PolicyCas, shapes::POLICY)?;
     ask.check_name("ACL policy name", &policy.name)?;
-    call(ask, "Holdfast.PolicyCas", "Policies", &policy, EMPTY)
+    call(ask, methods::PolicyCas, "Policies", &policy, EMPTY)
 }
 
 /// `/v1/holdfast/role`, which creates a role, and `/v1/holdfast/role/:id`.
 pub(super) fn role(ask: &RouteRequest<'_>) -> PlanResult {
     let id = ask.part(0).to_owned();
     if ask.method() == "DELETE" && !id.is_empty() {
-        return call(ask, "Holdfast.RoleDeleteCas", "ACLRoleIDs", &id, EMPTY);
+        return call(ask, methods::RoleDeleteCas, "ACLRoleIDs", &id, EMPTY);
     }
     ask.put_only()?;
-    let role: AclRole = ask.body("Holdfast.RoleCas", shapes::ROLE)?;
+    let role: AclRole = ask.body(methods::RoleCas, shapes::ROLE)?;
     ask.check_name("ACL role ID", &role.id)?;
-    call(ask, "Holdfast.RoleCas", "ACLRoles", &role, Rendering::First("ACLRoles"))
+    call(ask, methods::RoleCas, "ACLRoles", &role, Rendering::First("ACLRoles"))
 }
 
 /// `/v1/holdfast/namespace/:name`.
 pub(super) fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() == "DELETE" {
-        return call(ask, "Holdfast.NamespaceDeleteCas", "Namespaces", &ask.part(0).to_owned(), EMPTY);
+        return call(ask, methods::NamespaceDeleteCas, "Namespaces", &ask.part(0).to_owned(), EMPTY);
     }
     ask.put_only()?;
-    let namespace: Namespace = ask.body("Holdfast.NamespaceCas", shapes::NAMESPACE)?;
+    let namespace: Namespace = ask.body(methods::NamespaceCas, shapes::NAMESPACE)?;
     ask.check_name("Namespace name", &namespace.name)?;
-    call(ask, "Holdfast.NamespaceCas", "Namespaces", &namespace, EMPTY)
+    call(ask, methods::NamespaceCas, "Namespaces", &namespace, EMPTY)
 }
 
 /// Plans a call of `method` whose arguments are the guard and the list `field`, with `object` as its only element.
-fn call(ask: &RouteRequest<'_>, method: &str, field: &str, object: &impl Msg, kind: Rendering) -> PlanResult {
+fn call(
+    ask: &RouteRequest<'_>,
+    method: impl Served<Request = Raw>,
+    field: &str,
+    object: &impl Msg,
+    kind: Rendering,
+) -> PlanResult {
     let check_index = ask.query.guard("cas", "can not parse cas")?;
     if check_index.is_none() {
         return Err(refusal(400, "missing cas: give the object's ModifyIndex, or 0 if it must not exist"));

@@ -4,6 +4,7 @@
 
 use crate::wire::body::kv::{KvListRequest, KvOperation, KvReadRequest, KvSessionRequest, KvWriteRequest};
 use crate::wire::entry::kv::KvVerb;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Bytes;
 
 use super::{PlanResult, RouteRequest};
@@ -15,7 +16,7 @@ pub(super) fn keys(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let separator = ask.query.text("separator");
     let arguments = KvListRequest { keys_only: true, separator, redirect: None, query: ask.read()? };
-    ask.call("Holdfast.KVList", &arguments, Rendering::List("Keys"))
+    ask.call(methods::KvList, &arguments, Rendering::List("Keys"))
 }
 
 /// `/v1/holdfast/consul/key`.
@@ -43,7 +44,7 @@ fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
     };
     let apply = |op| {
         let arguments = KvWriteRequest { ops: vec![op], write: ask.write() };
-        ask.call("Holdfast.KVApply", &arguments, Rendering::Only(&["Applied"]))
+        ask.call(methods::KvApply, &arguments, Rendering::Only(&["Applied"]))
     };
     if verb == KvVerb::Cas {
         if !ask.reads_body {
@@ -58,17 +59,17 @@ fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
 fn read_key(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let arguments = KvReadRequest { key: ask.query.text("key"), query: ask.read()?, ..KvReadRequest::default() };
-    ask.call("Holdfast.KVRead", &arguments, Rendering::List("Entries"))
+    ask.call(methods::KvRead, &arguments, Rendering::List("Entries"))
 }
 
 /// GET `/v1/holdfast/consul/sessions`.
 pub(super) fn sessions(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get("Holdfast.KVSessionList", Rendering::List("Sessions"))
+    ask.get(methods::KvSessionList, Rendering::List("Sessions"))
 }
 
 /// DELETE `/v1/holdfast/consul/session/:id`.
 pub(super) fn destroy_session(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
     let arguments = KvSessionRequest { id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Holdfast.KVSessionDestroy", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::KvSessionDestroy, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

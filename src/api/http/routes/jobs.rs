@@ -3,7 +3,11 @@
 //!
 //! Source: Nomad's HTTP API documentation.
 
+use crate::api::methods::Served;
+use crate::api::{Method, served};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 use crate::wire_structs;
 
 use super::{PlanResult, Route, RouteRequest};
@@ -22,14 +26,14 @@ pub(super) static EVALUATIONS: &[Route] = &[Route { pattern: "", plan: evaluatio
 
 /// Below `/v1/deployments`.
 pub(super) static DEPLOYMENTS: &[Route] =
-    &[Route { pattern: "", plan: |ask| plain_list(ask, "Deployment.List", "Deployments") }];
+    &[Route { pattern: "", plan: |ask| plain_list(ask, methods::DeploymentList, "Deployments") }];
 
 /// Below `/v1/volumes`.
 pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
 
 /// Below `/v1/plugins`.
 pub(super) static PLUGINS: &[Route] =
-    &[Route { pattern: "", plan: |ask| plain_list(ask, "CSIPlugin.List", "Plugins") }];
+    &[Route { pattern: "", plan: |ask| plain_list(ask, methods::CsiPluginList, "Plugins") }];
 
 /// Below `/v1/scaling`.
 pub(super) static SCALING: &[Route] = &[Route { pattern: "policies", plan: scaling_policies }];
@@ -94,23 +98,33 @@ fn options(ask: &RouteRequest<'_>) -> Result<QueryOptions, Refusal> {
     if ask.method() == "GET" { ask.read() } else { Err(not_served(ask.request, ask.info).into()) }
 }
 
-fn plain_list(ask: &RouteRequest<'_>, method: &str, field: &'static str) -> PlanResult {
+/// Plans a list whose arguments have fields that only a Nomad server reads.
+fn list(ask: &RouteRequest<'_>, method: &'static Method, arguments: &impl Msg, field: &'static str) -> PlanResult {
+    ask.call_with_body(method, arguments.to_bytes(), Rendering::List(field))
+}
+
+fn plain_list(
+    ask: &RouteRequest<'_>,
+    method: impl Served<Request = GenericRequest>,
+    field: &'static str,
+) -> PlanResult {
     ask.call(method, &GenericRequest { query: options(ask)? }, Rendering::List(field))
 }
 
 fn jobs(ask: &RouteRequest<'_>) -> PlanResult {
-    job_list(ask, "Job.List", options(ask)?)
+    job_list(ask, methods::JobList, options(ask)?)
 }
 
 /// GET `/v1/node/pool/:name/jobs`.
 pub(super) fn of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    job_list(ask, "NodePool.ListJobs", ask.read()?)
+    job_list(ask, methods::NodePoolListJobs, ask.read()?)
 }
 
-fn job_list(ask: &RouteRequest<'_>, method: &str, query: QueryOptions) -> PlanResult {
+fn job_list(ask: &RouteRequest<'_>, method: impl Served, query: QueryOptions) -> PlanResult {
     let fields = JobFields { meta: ask.selects("meta")?.unwrap_or(false) };
-    ask.call(method, &JobListRequest { name: ask.part(0).to_owned(), fields, query }, Rendering::List("Jobs"))
+    let arguments = JobListRequest { name: ask.part(0).to_owned(), fields, query };
+    list(ask, served(method), &arguments, "Jobs")
 }
 
 fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
@@ -119,28 +133,32 @@ fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
         resources: ask.selects("resources")?.unwrap_or(false),
         task_states: ask.selects("task_states")?.unwrap_or(true),
     };
-    ask.call("Alloc.List", &AllocListRequest { fields, query }, Rendering::List("Allocations"))
+    list(ask, served(methods::AllocList), &AllocListRequest { fields, query }, "Allocations")
 }
 
 fn evaluations(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments =
         EvalListRequest { job: ask.query.text("job"), status: ask.query.text("status"), query: options(ask)? };
-    ask.call("Eval.List", &arguments, Rendering::List("Evaluations"))
+    list(ask, served(methods::EvalList), &arguments, "Evaluations")
 }
 
 fn scaling_policies(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments =
         ScalingListRequest { job: ask.query.text("job"), kind: ask.query.text("type"), query: options(ask)? };
-    ask.call("Scaling.ListPolicies", &arguments, Rendering::List("Policies"))
+    list(ask, served(methods::ScalingListPolicies), &arguments, "Policies")
 }
 
 fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
-    let method = if ask.query.get("type") == Some("host") { "HostVolume.List" } else { "CSIVolume.List" };
+    let method = if ask.query.get("type") == Some("host") {
+        served(methods::HostVolumeList)
+    } else {
+        served(methods::CsiVolumeList)
+    };
     let arguments = VolumeListRequest {
         node_id: ask.query.text("node_id"),
         node_pool: ask.query.text("node_pool"),
         plugin_id: ask.query.text("plugin_id"),
         query: options(ask)?,
     };
-    ask.call(method, &arguments, Rendering::List("Volumes"))
+    list(ask, method, &arguments, "Volumes")
 }

@@ -9,11 +9,13 @@ mod agent;
 mod check_and_set;
 mod consul;
 mod enrolments;
+mod holdfast;
 mod jobs;
 mod nearest;
 mod nodes;
 mod operator;
-mod others;
+mod root;
+mod search;
 mod services;
 mod sessions;
 mod vars;
@@ -23,11 +25,13 @@ use std::borrow::Cow;
 use smallvec::SmallVec;
 
 use crate::api::auth::access::AS_CATALOG;
-use crate::api::{self, UnknownMethod};
+use crate::api::methods::Served;
+use crate::api::{self, Method, UnknownMethod, served};
 use crate::base::ascii::split_at_byte;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
+use crate::wire::methods::RpcMethod;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 use crate::wire::patch::replace_fields;
 
@@ -79,7 +83,7 @@ static GROUPS: &[RouteGroup] = &[
     RouteGroup { segment: "namespaces", paths: acl::NAMESPACES },
     RouteGroup { segment: "operator", paths: operator::OPERATOR },
     RouteGroup { segment: "system", paths: operator::SYSTEM },
-    RouteGroup { segment: "search", paths: others::SEARCH },
+    RouteGroup { segment: "search", paths: search::SEARCH },
     RouteGroup { segment: "jobs", paths: jobs::JOBS },
     RouteGroup { segment: "allocations", paths: jobs::ALLOCATIONS },
     RouteGroup { segment: "evaluations", paths: jobs::EVALUATIONS },
@@ -111,14 +115,14 @@ const NOMAD_ONLY: &[&str] = &[
 
 /// All patterns, with the segments before them.
 pub(super) fn patterns() -> Vec<String> {
-    let holdfast = RouteGroup { segment: "holdfast", paths: others::HOLDFAST };
+    let holdfast = RouteGroup { segment: "holdfast", paths: holdfast::HOLDFAST };
     let groups = GROUPS.iter().chain([&holdfast]).flat_map(|group| {
         group.paths.iter().map(move |path| match path.pattern {
             "" => format!("/v1/{}", group.segment),
             pattern => format!("/v1/{}/{pattern}", group.segment),
         })
     });
-    groups.chain(others::ROOT.iter().map(|path| format!("/{}", path.pattern))).collect()
+    groups.chain(root::ROOT.iter().map(|path| format!("/{}", path.pattern))).collect()
 }
 
 /// The result of a route lookup.
@@ -134,11 +138,11 @@ pub(super) enum RouteMatch<'p> {
 /// Looks a path up.
 pub(super) fn find(path: &str) -> RouteMatch<'_> {
     let Some(below) = path.strip_prefix("/v1/") else {
-        return match row(others::ROOT, path.strip_prefix('/')) {
+        return match row(root::ROOT, path.strip_prefix('/')) {
             Some((row, parts)) => RouteMatch::Here(row, parts),
-            None if path == "/" => RouteMatch::Here(&others::LANDING_PAGE, Parts::new()),
+            None if path == "/" => RouteMatch::Here(&root::LANDING_PAGE, Parts::new()),
             None if path == "/ui" || path.starts_with("/ui/") || path == "/favicon.ico" => {
-                RouteMatch::Here(&others::PAGE, Parts::new())
+                RouteMatch::Here(&root::PAGE, Parts::new())
             }
             None => RouteMatch::Nothing,
         };
@@ -148,7 +152,7 @@ pub(super) fn find(path: &str) -> RouteMatch<'_> {
         None => (below, None),
     };
     if segment == "holdfast" {
-        return row(others::HOLDFAST, rest).map_or(RouteMatch::Nothing, |(row, parts)| RouteMatch::Here(row, parts));
+        return row(holdfast::HOLDFAST, rest).map_or(RouteMatch::Nothing, |(row, parts)| RouteMatch::Here(row, parts));
     }
     match GROUPS.iter().find(|group| group.segment == segment) {
         Some(group) => {
@@ -322,60 +326,60 @@ impl RouteRequest<'_> {
         self.query.write_request(self.request, &self.info.region)
     }
 
-    /// Returns the body, which holds arguments for the method `name`. Ends the route if the body must not be read.
-    pub(super) fn raw_body(&self, name: &str) -> Result<&[u8], Refusal> {
+    /// Returns the body, which holds arguments for `method`. Ends the route if the body must not be read.
+    pub(super) fn raw_body(&self, method: impl Served) -> Result<&[u8], Refusal> {
         if self.reads_body {
             return Ok(&self.request.body);
         }
         // The audit log reads `Path` as the name of the object, whatever the method is.
         let arguments = LockBreakRequest { path: self.part(0).to_owned(), write: self.write() };
-        Err(Refusal::NeedsBody(Box::new(self.call(name, &arguments, self.view.kind)?)))
+        Err(Refusal::NeedsBody(Box::new(self.call_with_body(served(method), arguments.to_bytes(), self.view.kind)?)))
     }
 
-    /// Decodes the JSON body, which holds arguments for the method `name`.
-    pub(super) fn body<T: Msg>(&self, name: &str, fields: Fields) -> Result<T, Refusal> {
-        self.body_or(name, "", fields)
+    /// Decodes the JSON body, which holds arguments for `method`.
+    pub(super) fn body<T: Msg>(&self, method: impl Served, fields: Fields) -> Result<T, Refusal> {
+        self.body_or(method, "", fields)
     }
 
     /// Like [`RouteRequest::body`], and prefixes any error text with `what`.
-    pub(super) fn body_or<T: Msg>(&self, name: &str, what: &str, fields: Fields) -> Result<T, Refusal> {
-        body::decode(fields, self.raw_body(name)?).map_err(|error| refusal(400, &format!("{what}{error}")))
+    pub(super) fn body_or<T: Msg>(&self, method: impl Served, what: &str, fields: Fields) -> Result<T, Refusal> {
+        body::decode(fields, self.raw_body(method)?).map_err(|error| refusal(400, &format!("{what}{error}")))
     }
 
-    /// Plans a call of the named method.
-    pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Rendering) -> PlanResult {
-        self.call_with_body(name, arguments.to_bytes(), kind)
+    /// Plans a call.
+    pub(super) fn call<M: Served>(&self, method: M, arguments: &M::Request, kind: Rendering) -> PlanResult {
+        self.call_with_body(served(method), arguments.to_bytes(), kind)
     }
 
     /// Plans a GET as a call whose only arguments are the query options.
-    pub(super) fn get(&self, name: &str, kind: Rendering) -> PlanResult {
+    pub(super) fn get(&self, method: impl Served<Request = GenericRequest>, kind: Rendering) -> PlanResult {
         self.get_only()?;
-        self.call(name, &GenericRequest { query: self.read()? }, kind)
+        self.call(method, &GenericRequest { query: self.read()? }, kind)
     }
 
     /// Like [`RouteRequest::call`], with the arguments that `write` adds.
     pub(super) fn sparse_call(
         &self,
-        name: &str,
+        method: impl Served,
         kind: Rendering,
         write: impl FnOnce(&mut SparseMap<'_>),
     ) -> PlanResult {
         let mut e = Encoder { out: Vec::with_capacity(USUAL_ARGUMENT_BYTES + self.request.body.len()) };
         SparseMap::write(&mut e, write);
-        self.call_with_body(name, e.out, kind)
+        self.call_with_body(served(method), e.out, kind)
     }
 
-    fn call_with_body(&self, name: &str, body: Vec<u8>, kind: Rendering) -> PlanResult {
-        let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+    /// Plans a call with encoded arguments, such as those that only a Nomad server reads.
+    pub(super) fn call_with_body(&self, method: &'static Method, body: Vec<u8>, kind: Rendering) -> PlanResult {
         let is_as_catalog = self.info.is_below_consul && self.method() == "GET";
         let marked = is_as_catalog.then(|| replace_fields(&body, &[], &[(AS_CATALOG, true.to_bytes())])).flatten();
         let body = marked.map_or(body, |marked| marked.to_vec());
         Ok(Plan::Call { method, body, marks: SessionFields::default(), view: RenderOptions { kind, ..self.view } })
     }
 
-    /// Plans a call of the named streaming method.
-    pub(super) fn stream(&self, name: &str, argument: &impl Msg, body: StreamBody) -> PlanResult {
-        let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+    /// Plans a call of a streaming method.
+    pub(super) fn stream<M: RpcMethod>(&self, _: M, argument: &M::Request, body: StreamBody) -> PlanResult {
+        let method = api::streaming_method(M::NAME).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         Ok(Plan::Stream { method, argument: argument.to_bytes(), body })
     }
 }

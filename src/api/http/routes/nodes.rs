@@ -2,6 +2,7 @@
 //!
 //! Source: Nomad `command/agent/node_endpoint.go`.
 
+use crate::api::served;
 use crate::wire::body::node::DrainStrategy;
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::node_call::{
@@ -11,6 +12,8 @@ use crate::wire::body::node_call::{
 use crate::wire::body::node_pool::{
     NodePool, NodePoolDeleteRequest, NodePoolNodesRequest, NodePoolRequest, NodePoolUpsertRequest,
 };
+use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -45,7 +48,11 @@ pub(super) static CLIENT: &[Route] = &[
 
 fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Node.List", &NodeListRequest { query: ask.read()?, list: list_fields(ask)? }, Rendering::List("Nodes"))
+    ask.call(
+        methods::NodeList,
+        &NodeListRequest { query: ask.read()?, list: list_fields(ask)? },
+        Rendering::List("Nodes"),
+    )
 }
 
 /// Returns the optional fields that a list of nodes is asked to include.
@@ -72,29 +79,29 @@ fn of_node(ask: &RouteRequest<'_>, node_id: &str) -> Result<NodeSpecificRequest,
 
 fn one(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Node.GetNode", &of_node(ask, ask.part(0))?, Rendering::Node)
+    ask.call(methods::NodeGetNode, &of_node(ask, ask.part(0))?, Rendering::Node)
 }
 
 /// GET `/v1/holdfast/node-checks/:node`.
 pub(super) fn checks(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.NodeChecks", &of_node(ask, ask.part(0))?, Rendering::Item("Node", "node not found"))
+    ask.call(methods::NodeChecks, &of_node(ask, ask.part(0))?, Rendering::Item("Node", "node not found"))
 }
 
 /// GET `/v1/holdfast/heartbeat/:node`.
 pub(super) fn last_heartbeat(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.NodeHeard", &of_node(ask, ask.part(0))?, Rendering::Only(&["LastHeartbeat"]))
+    ask.call(methods::NodeHeard, &of_node(ask, ask.part(0))?, Rendering::Only(&["LastHeartbeat"]))
 }
 
 fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Node.GetAllocs", &of_node(ask, ask.part(0))?, Rendering::List("Allocs"))
+    ask.call(methods::NodeGetAllocs, &of_node(ask, ask.part(0))?, Rendering::List("Allocs"))
 }
 
 fn drain(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let body: DrainBody = ask.body("Node.UpdateDrain", shapes::DRAIN)?;
+    let body: DrainBody = ask.body(methods::NodeUpdateDrain, shapes::DRAIN)?;
     let drain_strategy = body.drain_spec.map(|spec| DrainStrategy {
         deadline: spec.deadline,
         ignore_system_jobs: spec.ignore_system_jobs,
@@ -109,29 +116,29 @@ fn drain(ask: &RouteRequest<'_>) -> PlanResult {
         write: ask.write(),
         ..NodeUpdateDrainRequest::default()
     };
-    ask.call("Node.UpdateDrain", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::NodeUpdateDrain, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut arguments: NodeUpdateEligibilityRequest = ask.body("Node.UpdateEligibility", shapes::ELIGIBILITY)?;
+    let mut arguments: NodeUpdateEligibilityRequest = ask.body(methods::NodeUpdateEligibility, shapes::ELIGIBILITY)?;
     if arguments.node_id.is_empty() {
         arguments.node_id = ask.part(0).to_owned();
     }
     arguments.write = ask.write();
-    ask.call("Node.UpdateEligibility", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::NodeUpdateEligibility, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 fn purge(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let arguments = NodeDeregisterRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Node.Deregister", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::NodeDeregister, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 fn evaluate(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let arguments = NodeEvaluateRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Node.Evaluate", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::NodeEvaluate, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 /// Returns the target node's ID from the `node_id` parameter, or else from the body.
@@ -144,19 +151,19 @@ fn wanted_node(ask: &RouteRequest<'_>, in_body: &str) -> Result<String, Refusal>
 
 fn stats(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("ClientStats.Stats", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::HostStats)
+    ask.call(methods::ClientStatsStats, &of_node(ask, &wanted_node(ask, "")?)?, Rendering::HostStats)
 }
 
 const METADATA: Rendering = Rendering::OfNode(&["Dynamic", "Meta", "Static"]);
 
 fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => ask.call("NodeMeta.Read", &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
+        "GET" => ask.call(methods::NodeMetaRead, &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
         "PUT" | "POST" => {
-            let mut arguments: NodeMetaApplyRequest = ask.body("NodeMeta.Apply", shapes::NODE_META)?;
+            let mut arguments: NodeMetaApplyRequest = ask.body(methods::NodeMetaApply, shapes::NODE_META)?;
             arguments.node_id = wanted_node(ask, &arguments.node_id)?;
             arguments.query = ask.read()?;
-            ask.call("NodeMeta.Apply", &arguments, METADATA)
+            ask.call_with_body(served(methods::NodeMetaApply), arguments.to_bytes(), METADATA)
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
@@ -164,7 +171,7 @@ fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn identity(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("NodeIdentity.Get", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNode(&["Claims"]))
+    ask.call(methods::NodeIdentityGet, &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNode(&["Claims"]))
 }
 
 fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
@@ -172,20 +179,24 @@ fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
     let in_body = if ask.request.body.is_empty() {
         String::new()
     } else {
-        ask.body::<NodeSpecificRequest>("NodeIdentity.Renew", shapes::NODE_ONLY)?.node_id
+        ask.body::<NodeSpecificRequest>(methods::NodeIdentityRenew, shapes::NODE_ONLY)?.node_id
     };
-    ask.call("NodeIdentity.Renew", &of_node(ask, &wanted_node(ask, &in_body)?)?, Rendering::OfNode(&[]))
+    ask.call(methods::NodeIdentityRenew, &of_node(ask, &wanted_node(ask, &in_body)?)?, Rendering::OfNode(&[]))
 }
 
 fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["GET", "PUT", "POST"])?;
-    ask.call("ClientAllocations.GarbageCollectAll", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNodeEmpty)
+    ask.call(
+        methods::ClientAllocationsGarbageCollectAll,
+        &of_node(ask, &wanted_node(ask, "")?)?,
+        Rendering::OfNodeEmpty,
+    )
 }
 
 fn pools(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "PUT" | "POST" => put_pool(ask),
-        _ => ask.get("NodePool.List", Rendering::List("NodePools")),
+        _ => ask.get(methods::NodePoolList, Rendering::List("NodePools")),
     }
 }
 
@@ -193,7 +204,7 @@ fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let (name, query) = (ask.part(0).to_owned(), ask.read()?);
     let arguments = NodePoolNodesRequest { name, query, list: list_fields(ask)? };
-    ask.call("NodePool.ListNodes", &arguments, Rendering::List("Nodes"))
+    ask.call(methods::NodePoolListNodes, &arguments, Rendering::List("Nodes"))
 }
 
 fn pool(ask: &RouteRequest<'_>) -> PlanResult {
@@ -202,19 +213,19 @@ fn pool(ask: &RouteRequest<'_>) -> PlanResult {
         "PUT" | "POST" => put_pool(ask),
         "DELETE" => {
             let arguments = NodePoolDeleteRequest { names: vec![name], write: ask.write() };
-            ask.call("NodePool.DeleteNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::DeleteNodePools, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => {
             ask.get_only()?;
             let arguments = NodePoolRequest { name, query: ask.read()? };
-            ask.call("NodePool.GetNodePool", &arguments, Rendering::Item("NodePool", "node pool not found"))
+            ask.call(methods::GetNodePool, &arguments, Rendering::Item("NodePool", "node pool not found"))
         }
     }
 }
 
 fn put_pool(ask: &RouteRequest<'_>) -> PlanResult {
-    let pool: NodePool = ask.body("NodePool.UpsertNodePools", shapes::NODE_POOL)?;
+    let pool: NodePool = ask.body(methods::UpsertNodePools, shapes::NODE_POOL)?;
     ask.check_name("Node pool name", &pool.name)?;
     let arguments = NodePoolUpsertRequest { node_pools: vec![pool], write: ask.write() };
-    ask.call("NodePool.UpsertNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::UpsertNodePools, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -12,6 +12,8 @@ use crate::wire::body::operator::{
     SchedulerSetConfigurationRequest, WriteOnly,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::top::TopRequest;
+use crate::wire::methods::{self, RpcMethod};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
@@ -32,7 +34,7 @@ pub(super) static OPERATOR: &[Route] = &[
     Route { pattern: "scheduler/configuration", plan: scheduler },
     Route { pattern: "snapshot", plan: snapshot },
     Route { pattern: "license", plan: license },
-    Route { pattern: "keyring/keys", plan: |ask| ask.get("Keyring.List", Rendering::List("Keys")) },
+    Route { pattern: "keyring/keys", plan: |ask| ask.get(methods::KeyringList, Rendering::List("Keys")) },
     Route { pattern: "keyring/rotate", plan: rotate },
     Route { pattern: "keyring/key/*", plan: key },
 ];
@@ -44,7 +46,7 @@ fn raft_configuration(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "GET" {
         return Err(empty_reply(405).into());
     }
-    ask.get("Operator.RaftGetConfiguration", Rendering::Whole(MetaHeaders::None))
+    ask.get(methods::OperatorRaftGetConfiguration, Rendering::Whole(MetaHeaders::None))
 }
 
 fn raft_peer(ask: &RouteRequest<'_>) -> PlanResult {
@@ -59,12 +61,12 @@ fn raft_peer(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "Must specify the peer's ID to remove"));
     };
     let arguments = RaftPeerByIdRequest { id: id.to_owned(), write: ask.write() };
-    ask.call("Operator.RaftRemovePeerByID", &arguments, Rendering::Empty(MetaHeaders::None))
+    ask.call(methods::OperatorRaftRemovePeerById, &arguments, Rendering::Empty(MetaHeaders::None))
 }
 
 fn rotate_secret(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("Holdfast.SecretRotate", &WriteOnly { write: ask.write() }, Rendering::Empty(MetaHeaders::None))
+    ask.call(methods::SecretRotate, &WriteOnly { write: ask.write() }, Rendering::Empty(MetaHeaders::None))
 }
 
 fn transfer_leadership(ask: &RouteRequest<'_>) -> PlanResult {
@@ -93,7 +95,7 @@ fn transfer_leadership(ask: &RouteRequest<'_>) -> PlanResult {
             .map_err(|error| refusal(400, &format!("address must be in IP:port format: {error}")))?;
         arguments.address = value;
     }
-    ask.call("Operator.TransferLeadershipToPeer", &arguments, Rendering::Whole(MetaHeaders::None))
+    ask.call(methods::OperatorTransferLeadershipToPeer, &arguments, Rendering::Whole(MetaHeaders::None))
 }
 
 /// Whether a text has the form of a UUID; the words are those of go-uuid.
@@ -106,10 +108,10 @@ fn check_uuid(text: &str) -> Result<(), &'static str> {
 
 fn autopilot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => ask.get("Operator.AutopilotGetConfiguration", Rendering::Autopilot),
+        "GET" => ask.get(methods::OperatorAutopilotGetConfiguration, Rendering::Autopilot),
         "PUT" => {
             let mut config: AutopilotConfig = ask.body_or(
-                "Operator.AutopilotSetConfiguration",
+                methods::OperatorAutopilotSetConfiguration,
                 "Error parsing autopilot config: ",
                 shapes::AUTOPILOT,
             )?;
@@ -120,7 +122,7 @@ fn autopilot(ask: &RouteRequest<'_>) -> PlanResult {
             let arguments =
                 AutopilotSetConfigRequest { datacenter: String::new(), config, cas: cas.is_some(), write: ask.write() };
             let shown = if cas.is_some() { Rendering::Whole(MetaHeaders::None) } else { Rendering::True };
-            ask.call("Operator.AutopilotSetConfiguration", &arguments, shown)
+            ask.call(methods::OperatorAutopilotSetConfiguration, &arguments, shown)
         }
         _ => Err(refusal(404, INVALID_METHOD)),
     }
@@ -132,15 +134,15 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
     }
     // Only the leader knows, so it answers even a stale query.
     let query = QueryOptions { allow_stale: false, ..ask.read()? };
-    ask.call("Operator.ServerHealth", &GenericRequest { query }, Rendering::ServerHealth)
+    ask.call(methods::OperatorServerHealth, &GenericRequest { query }, Rendering::ServerHealth)
 }
 
 fn scheduler(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => ask.get("Operator.SchedulerGetConfiguration", Rendering::Whole(MetaHeaders::Read)),
+        "GET" => ask.get(methods::OperatorSchedulerGetConfiguration, Rendering::Whole(MetaHeaders::Read)),
         "PUT" | "POST" => {
             let mut config: SchedulerConfiguration = ask.body_or(
-                "Operator.SchedulerSetConfiguration",
+                methods::OperatorSchedulerSetConfiguration,
                 "Error parsing scheduler config: ",
                 shapes::SCHEDULER,
             )?;
@@ -149,18 +151,30 @@ fn scheduler(ask: &RouteRequest<'_>) -> PlanResult {
                 config.modify_index = index;
             }
             let arguments = SchedulerSetConfigurationRequest { config, cas: cas.is_some(), write: ask.write() };
-            ask.call("Operator.SchedulerSetConfiguration", &arguments, Rendering::Whole(MetaHeaders::Write))
+            ask.call(methods::OperatorSchedulerSetConfiguration, &arguments, Rendering::Whole(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
+/// GET `/v1/holdfast/top`.
+pub(super) fn top(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call(
+        methods::HoldfastTop,
+        &TopRequest { local: false, query: ask.read()? },
+        Rendering::Whole(MetaHeaders::None),
+    )
+}
+
 fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => ask.stream("Operator.SnapshotSave", &GenericRequest { query: ask.read()? }, StreamBody::Snapshot),
+        "GET" => {
+            ask.stream(methods::OperatorSnapshotSave, &GenericRequest { query: ask.read()? }, StreamBody::Snapshot)
+        }
         "PUT" | "POST" => {
-            let name = "Operator.SnapshotRestore";
-            let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+            let method = api::streaming_method(methods::OperatorSnapshotRestore::NAME)
+                .map_err(|UnknownMethod(text)| refusal(500, &text))?;
             let flag = |name| ask.query.bool(name).map_err(|why| refusal(400, &format!("invalid {name} value: {why}")));
             let (force, all) = (flag("force")?.unwrap_or(false), flag("all")?.unwrap_or(false));
             let argument = SnapshotRestoreRequest { force, all, write: ask.write(), ..Default::default() };
@@ -190,7 +204,7 @@ fn rotate(ask: &RouteRequest<'_>) -> PlanResult {
         publish_time,
         write: ask.write(),
     };
-    ask.call("Keyring.Rotate", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::KeyringRotate, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 /// Reads a boolean parameter that is true if present, unless its value says otherwise.
@@ -202,10 +216,10 @@ fn flag(ask: &RouteRequest<'_>, name: &str) -> Result<bool, Refusal> {
 fn key(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
     let arguments = KeyringDeleteRequest { key_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Keyring.Delete", &arguments, Rendering::Whole(MetaHeaders::Write))
+    ask.call(methods::KeyringDelete, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("System.GarbageCollect", &ask.write(), Rendering::Empty(MetaHeaders::None))
+    ask.call(methods::SystemGarbageCollect, &WriteOnly { write: ask.write() }, Rendering::Empty(MetaHeaders::None))
 }

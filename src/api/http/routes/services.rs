@@ -1,8 +1,8 @@
 //! Routes for services and their instances.
 
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::service::health::SERVICE_HEALTH;
 use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
+use crate::wire::methods::{self};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -22,7 +22,7 @@ pub(super) static SERVICE: &[Route] = &[
 fn get(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let (choose, options) = (ask.query.text("choose"), ask.read_options()?);
-    ask.sparse_call("ServiceRegistration.GetService", Rendering::List("Services"), |map| {
+    ask.sparse_call(methods::ServiceGetService, Rendering::List("Services"), |map| {
         options.add_to(map.flag(LIST_AS_JSON, true).text("ServiceName", ask.part(0)).text("Choose", choose))
     })
 }
@@ -30,7 +30,7 @@ fn get(ask: &RouteRequest<'_>) -> PlanResult {
 fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let options = ask.read_options()?;
-    ask.sparse_call("ServiceRegistration.List", Rendering::List("Services"), |map| {
+    ask.sparse_call(methods::ServiceList, Rendering::List("Services"), |map| {
         options.add_to(map.flag(LIST_AS_JSON, true))
     })
 }
@@ -40,7 +40,7 @@ fn delete(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
     let (service_name, id) = (ask.part(0).to_owned(), ask.part(1).to_owned());
     let arguments = ServiceDeleteRequest { id, service_name, node: ask.query.text("node"), write: ask.write() };
-    ask.call("ServiceRegistration.DeleteByID", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::ServiceDeleteById, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
@@ -54,7 +54,7 @@ fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// GET `/v1/holdfast/service-health`.
 pub(super) fn health(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get(SERVICE_HEALTH, Rendering::Item("Health", "the server has sent no health"))
+    ask.get(methods::ServiceHealth, Rendering::Item("Health", "the server has sent no health"))
 }
 
 /// GET `/v1/holdfast/service-instances`.
@@ -65,7 +65,7 @@ pub(super) fn instances(ask: &RouteRequest<'_>) -> PlanResult {
         node_id: ask.query.text("node"),
         query: ask.read()?,
     };
-    ask.call("Holdfast.ServiceInstances", &arguments, Rendering::List("Instances"))
+    ask.call(methods::ServiceInstances, &arguments, Rendering::List("Instances"))
 }
 
 /// PUT and DELETE `/v1/holdfast/service-maintenance/:node/:name`.
@@ -80,5 +80,5 @@ pub(super) fn maintenance(ask: &RouteRequest<'_>) -> PlanResult {
         reason: ask.query.text("reason"),
         query: ask.read()?,
     };
-    ask.call("Holdfast.ServiceMaintenance", &arguments, Rendering::OfNodeEmpty)
+    ask.call(methods::ServiceMaintenance, &arguments, Rendering::OfNodeEmpty)
 }

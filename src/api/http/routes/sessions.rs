@@ -4,11 +4,12 @@
 //! Rules: R2.12, R2.22 to R2.28.
 
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionOutcomeRequest, SessionRequest};
+use crate::wire::methods::{self};
 
 use super::{PlanResult, RouteRequest};
 use crate::api::http::query::parse_uint;
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
+use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::session_headers::{SESSION, SessionCredentials, SessionHeaders};
 use crate::api::http::shapes;
 
@@ -18,20 +19,20 @@ pub(super) fn open(ask: &RouteRequest<'_>) -> PlanResult {
     let body = if ask.request.body.is_empty() {
         SessionOpenRequest::default()
     } else {
-        ask.body("Session.Open", shapes::SESSION)?
+        ask.body(methods::SessionOpen, shapes::SESSION)?
     };
-    ask.call("Session.Open", &SessionOpenRequest { write: ask.write(), ..body }, Rendering::Session)
+    ask.call(methods::SessionOpen, &SessionOpenRequest { write: ask.write(), ..body }, Rendering::Session)
 }
 
 /// PUT and DELETE `/v1/holdfast/session/:id`.
 pub(in crate::api::http) fn one(ask: &RouteRequest<'_>) -> PlanResult {
-    let (name, kind) = match ask.method() {
-        "PUT" | "POST" => ("Session.KeepAlive", Rendering::Session),
-        "DELETE" => ("Session.Close", Rendering::Empty(MetaHeaders::Write)),
-        _ => return Err(refusal(405, INVALID_METHOD)),
-    };
+    ask.only(&["PUT", "POST", "DELETE"])?;
     let SessionCredentials { id, key } = owner(ask)?;
-    ask.call(name, &SessionRequest { id, key, write: ask.write() }, kind)
+    let arguments = SessionRequest { id, key, write: ask.write() };
+    match ask.method() {
+        "DELETE" => ask.call(methods::SessionClose, &arguments, Rendering::Empty(MetaHeaders::Write)),
+        _ => ask.call(methods::SessionKeepAlive, &arguments, Rendering::Session),
+    }
 }
 
 /// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session without its key, which only the owner has.
@@ -39,7 +40,7 @@ pub(super) fn close_any(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
     let arguments =
         SessionRequest { id: number(ask.part(0), "session id")?, key: SessionKey::default(), write: ask.write() };
-    ask.call("Session.Close", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::SessionClose, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 /// GET `/v1/holdfast/session/:id/outcome/:sequence` (R2.12).
@@ -48,7 +49,7 @@ pub(in crate::api::http) fn outcome(ask: &RouteRequest<'_>) -> PlanResult {
     let SessionCredentials { id, key } = owner(ask)?;
     let sequence = number(ask.part(1), "sequence")?;
     let arguments = SessionOutcomeRequest { id, key, sequence, query: ask.non_blocking()? };
-    ask.call("Session.Outcome", &arguments, Rendering::SessionOutcome)
+    ask.call(methods::SessionOutcome, &arguments, Rendering::SessionOutcome)
 }
 
 /// Returns the session that the path names, with its key from the header.

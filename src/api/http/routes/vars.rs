@@ -8,6 +8,7 @@ use crate::wire::body::var::{
     VariablesRenewLockRequest,
 };
 use crate::wire::json::var::LIST_AS_JSON;
+use crate::wire::methods::{self};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::arguments::add_apply;
@@ -26,7 +27,7 @@ pub(super) static VAR: &[Route] = &[Route { pattern: "*", plan: one }, Route { p
 fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let options = ask.read_options()?;
-    ask.sparse_call("Variables.List", Rendering::Variables, |map| options.add_to(map.flag(LIST_AS_JSON, true)))
+    ask.sparse_call(methods::VariablesList, Rendering::Variables, |map| options.add_to(map.flag(LIST_AS_JSON, true)))
 }
 
 fn one(ask: &RouteRequest<'_>) -> PlanResult {
@@ -37,7 +38,7 @@ fn one(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let options = ask.read_options()?;
-            ask.sparse_call("Variables.Read", Rendering::Variable, |map| options.add_to(map.text("Path", path)))
+            ask.sparse_call(methods::VariablesRead, Rendering::Variable, |map| options.add_to(map.text("Path", path)))
         }
         "PUT" | "POST" => put(ask, path),
         "DELETE" => delete(ask, path),
@@ -65,7 +66,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     if operation == Some("lock-renew") && operations.next().is_none() {
         return renew(ask, path);
     }
-    let PutBody { mut var, fence: body_fence } = ask.body("Variables.Apply", shapes::VARIABLE)?;
+    let PutBody { mut var, fence: body_fence } = ask.body(methods::VariablesApply, shapes::VARIABLE)?;
     if operations.next().is_some() || (operation == Some("lock-renew")) {
         return Err(refusal(400, "multiple lock operations"));
     }
@@ -100,11 +101,11 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
         write: ask.write(),
     };
     let kind = Rendering::VariableWritten { lock: operation.is_some() };
-    ask.sparse_call("Variables.Apply", kind, |map| add_apply(&arguments, map))
+    ask.sparse_call(methods::VariablesApply, kind, |map| add_apply(&arguments, map))
 }
 
 fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
-    let body: RenewBody = ask.body("Variables.RenewLock", shapes::VARIABLE)?;
+    let body: RenewBody = ask.body(methods::VariablesRenewLock, shapes::VARIABLE)?;
     if check_index(ask)?.is_some() {
         return Err(refusal(400, "CAS can't be used with lock operations"));
     }
@@ -117,7 +118,7 @@ fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     }
     let lock_id = body.lock.map(|lock| lock.id).unwrap_or_default();
     let arguments = VariablesRenewLockRequest { path: path.to_owned(), lock_id, write };
-    ask.call("Variables.RenewLock", &arguments, Rendering::LockRenewed)
+    ask.call(methods::VariablesRenewLock, &arguments, Rendering::LockRenewed)
 }
 
 fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
@@ -133,7 +134,7 @@ fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
         write: ask.write(),
         ..VariablesApplyRequest::default()
     };
-    ask.sparse_call("Variables.Apply", Rendering::VariableDeleted, |map| add_apply(&arguments, map))
+    ask.sparse_call(methods::VariablesApply, Rendering::VariableDeleted, |map| add_apply(&arguments, map))
 }
 
 fn check_index(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
@@ -148,8 +149,8 @@ fn fence(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
 /// PUT `/v1/holdfast/txn` (R8.29).
 pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let ops = read_body(ask.raw_body("Holdfast.VariablesTxn")?).map_err(|text| refusal(400, &text))?;
-    ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
+    let ops = read_body(ask.raw_body(methods::VariablesTxn)?).map_err(|text| refusal(400, &text))?;
+    ask.call(methods::VariablesTxn, &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
 }
 
 /// `/v1/holdfast/lock/:path` (R8.10).
@@ -158,11 +159,11 @@ pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Lock", "lock not found");
-            ask.call("Holdfast.LockRead", &LockReadRequest { path, query: ask.read()? }, shown)
+            ask.call(methods::LockRead, &LockReadRequest { path, query: ask.read()? }, shown)
         }
         "DELETE" => {
             let arguments = LockBreakRequest { path, write: ask.write() };
-            ask.call("Holdfast.LockBreak", &arguments, Rendering::Empty(MetaHeaders::Write))
+            ask.call(methods::LockBreak, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
@@ -171,7 +172,7 @@ pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
 /// DELETE `/v1/holdfast/fences`.
 pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
-    ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::FencesForget, &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
 }
 
 /// `/v1/holdfast/history`: lists the deleted variables, or erases the history of a whole namespace.
@@ -182,7 +183,7 @@ pub(super) fn histories(ask: &RouteRequest<'_>) -> PlanResult {
         _ => {
             ask.get_only()?;
             let options = ask.read_options()?;
-            ask.sparse_call("Holdfast.VariablesDeleted", Rendering::List("Deleted"), |map| {
+            ask.sparse_call(methods::VariablesDeleted, Rendering::List("Deleted"), |map| {
                 options.add_to(map.flag(NEWEST_FIRST, ask.query.has("newest")))
             })
         }
@@ -195,11 +196,11 @@ pub(super) fn history(ask: &RouteRequest<'_>) -> PlanResult {
     match (ask.method(), ask.query.guard("version", "can not parse version")?) {
         ("GET", Some(version)) => {
             let arguments = VersionRequest { path, version, query: ask.read()? };
-            ask.call("Holdfast.VariableVersion", &arguments, Rendering::Variable)
+            ask.call(methods::VariableVersion, &arguments, Rendering::Variable)
         }
         ("GET", None) => {
             let arguments = HistoryRequest { path, brief: ask.query.flag("brief"), query: ask.read()? };
-            ask.call("Holdfast.VariableHistory", &arguments, Rendering::Item("History", "variable not found"))
+            ask.call(methods::VariableHistory, &arguments, Rendering::Item("History", "variable not found"))
         }
         ("DELETE", Some(_)) => Err(refusal(400, "a single version cannot be erased, only the whole history")),
         ("DELETE", None) => erase_history(ask, &path),
@@ -210,5 +211,5 @@ pub(super) fn history(ask: &RouteRequest<'_>) -> PlanResult {
 fn erase_history(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let recursive = ask.query.flag("recursive") && ask.query.text("recursive") != "false";
     let arguments = EraseRequest { path: path.to_owned(), recursive, write: ask.write() };
-    ask.call("Holdfast.VariableHistoryErase", &arguments, Rendering::Empty(MetaHeaders::Write))
+    ask.call(methods::VariableHistoryErase, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

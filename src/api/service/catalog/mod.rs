@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::answer::query_meta;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_selection, body, coded};
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_selection, coded};
 use crate::api::auth::access::{Authorization, consul_access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::service::delete::misdirected;
-use crate::api::{Ctx, Request, ServerInfo};
+use crate::api::{Ctx, ServerInfo};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
@@ -32,6 +32,7 @@ use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VER
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::json::buffer::JsonBuffer;
+use crate::wire::methods::{AgentService, HoldfastCatalog};
 use crate::wire::msgpack::{Encoder, Fields, shared};
 
 pub(crate) use self::instance::InstanceRow;
@@ -53,8 +54,9 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 }
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
-pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { action: asked, id, names, node_id, query, denies_by_default, .. } = arguments(request)?;
+pub(in crate::api) fn rights(request: &Call<'_, AgentService>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let AgentServiceRequest { action: asked, id, names, node_id, query, denies_by_default, .. } =
+        request.arguments()?;
     let stricter = (denies_by_default && ctx.server.consul_allows)
         .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
@@ -68,7 +70,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         .is_none()
         .then(|| format!("consul.namespace {namespace:?} does not exist; create it"));
     let node = state.node(&node_id);
-    Ok(body(&ServiceRights {
+    Ok(request.reply(&ServiceRights {
         namespace: namespace.clone(),
         has_acls: ctx.server.acl_enabled,
         accessor: access.owner().to_string(),
@@ -89,8 +91,8 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// Holdfast.Catalog. Omits what the caller may not read, except that DNS must tell a denial from a missing service.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let mut args: CatalogRequest = arguments(request)?;
+pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let mut args = request.arguments()?;
     args.name.make_ascii_lowercase();
     let (access, namespace) =
         (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::api::http::{ConsulAgent, HttpInfo, Plan, plan, render};
-use crate::api::service::agentless::{BatchRequest, CATALOG_BATCH};
 use crate::state::service::Instance;
 use crate::state::snapshot;
+use crate::wire::body::agentless::BatchRequest;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::entry::Command;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
@@ -426,7 +426,7 @@ impl World {
     fn send_batch(&mut self, token: &str, steps: Vec<CatalogStep>) -> CallResult {
         let write = WriteRequest { auth_token: token.to_owned(), ..WriteRequest::default() };
         self.ctx.seed += 1;
-        self.call_bytes(CATALOG_BATCH, &BatchRequest { steps, write }.to_bytes())
+        self.call_bytes("Holdfast.CatalogBatch", &BatchRequest { steps, write }.to_bytes())
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::service::{CheckStatus, Extras};
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, Endpoints, Target, view};
+use crate::wire::body::catalog::{CatalogRequest, CatalogResponse, Endpoints, Target, view};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -78,8 +78,10 @@ impl World {
     }
 
     fn read_catalog(&mut self, request: &CatalogRequest) -> Value {
-        serde_json::from_slice(&self.call_bytes(CATALOG, &request.to_sparse()).body::<CatalogResponse>().json.0)
-            .unwrap()
+        serde_json::from_slice(
+            &self.call_bytes("Holdfast.Catalog", &request.to_sparse()).body::<CatalogResponse>().json.0,
+        )
+        .unwrap()
     }
 
     /// Returns `ID:STATUS` for each check of a list, or of its first row.
@@ -91,7 +93,9 @@ impl World {
     }
 
     fn dns_reply(&mut self, request: &CatalogRequest) -> Vec<u8> {
-        let CallResult::Body(body) = self.call_bytes(CATALOG, &request.to_sparse()) else { panic!("no body") };
+        let CallResult::Body(body) = self.call_bytes("Holdfast.Catalog", &request.to_sparse()) else {
+            panic!("no body")
+        };
         body
     }
 
@@ -108,7 +112,8 @@ impl World {
 
     /// Returns whether a change ends the wait of a query.
     fn wakes(&mut self, mut request: CatalogRequest, change: impl FnOnce(&mut World)) -> bool {
-        let read = |world: &mut World, request: &CatalogRequest| world.call_bytes(CATALOG, &request.to_sparse());
+        let read =
+            |world: &mut World, request: &CatalogRequest| world.call_bytes("Holdfast.Catalog", &request.to_sparse());
         request.query.min_query_index = read(self, &request).body::<CatalogResponse>().meta.index;
         let (CallResult::Park(park), mut before) = (read(self, &request), self.state.clone()) else {
             panic!("no wait")
@@ -232,7 +237,10 @@ fn node_meta_selects_and_wakes_and_needs_the_right_to_read_nodes() {
     assert_eq!(world.read_catalog(&blindly(ask(view::SERVICE, "web")))[0]["NodeMeta"], json!({}));
     assert_eq!(world.read_catalog(&blindly(ask(view::NODE, "n1"))), Value::Null);
     assert_eq!(world.read_catalog(&blindly(ask(view::MEMBERS, ""))), json!([]));
-    assert_eq!(world.call_bytes(CATALOG, &blindly(ask(view::NODE_ENDPOINTS, "n1")).to_sparse()).error(), DENIED);
+    assert_eq!(
+        world.call_bytes("Holdfast.Catalog", &blindly(ask(view::NODE_ENDPOINTS, "n1")).to_sparse()).error(),
+        DENIED
+    );
 }
 
 #[test]
@@ -427,7 +435,7 @@ fn small_selections_are_not_sized_as_the_whole_state() {
     (0..600).for_each(|nth| world.add_node(&format!("m{nth}"), "r2"));
     world.add_instance("web", Extras::default(), checked(CheckStatus::Critical));
     let size = |request: CatalogRequest| {
-        let (method, body) = (method(CATALOG).unwrap(), request.to_sparse());
+        let (method, body) = (method("Holdfast.Catalog").unwrap(), request.to_sparse());
         (is_small_call(method, &body, &world.state), listed_bytes(method, &body, &world.state) < 8192)
     };
     let racks = ["r1", "r2"].map(|rack| in_rack(rack, ask(view::CHECKS, "any")));

@@ -7,7 +7,7 @@ use crate::api::reserve::{Claim, InstanceReserve, Part};
 use crate::base::service::CheckStatus::{self, Critical, Passing, Warning};
 use crate::state::snapshot;
 use crate::state::weight::Row;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, UNCHANGED, VERSION, view};
+use crate::wire::body::catalog::{CatalogRequest, CatalogResponse, UNCHANGED, VERSION, view};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{NodeChecksResponse, PublishedChecks, ShownHealth};
 use crate::wire::body::query::QueryOptions;
@@ -56,7 +56,7 @@ fn world() -> World {
 impl World {
     /// Returns whether the publication wrote an entry, and whether its checks are stored in full.
     fn send(&mut self, publication: &ServicePublishRequest) -> (bool, bool) {
-        let answer: ServicePublishResponse = self.call_bytes(PUBLISH, &publication.to_bytes()).body();
+        let answer: ServicePublishResponse = self.call_bytes("Holdfast.ServicePublish", &publication.to_bytes()).body();
         assert_eq!(answer.refused, []);
         self.state.check_service_invariants();
         let restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
@@ -84,7 +84,10 @@ impl World {
         let query = QueryOptions { auth_token: ROOT.to_owned(), ..QueryOptions::default() };
         let (view, name) = (view::SERVICE_HEALTH.to_owned(), "web".to_owned());
         let request = CatalogRequest { view, name, passing, query, ..CatalogRequest::default() };
-        serde_json::from_slice(&self.call_bytes(CATALOG, &request.to_bytes()).body::<CatalogResponse>().json.0).unwrap()
+        serde_json::from_slice(
+            &self.call_bytes("Holdfast.Catalog", &request.to_bytes()).body::<CatalogResponse>().json.0,
+        )
+        .unwrap()
     }
 }
 
@@ -112,10 +115,10 @@ fn the_leader_confirms_a_reply_only_while_it_would_send_the_same() {
     let (view, name) = (view::SERVICE_HEALTH.to_owned(), "web".to_owned());
     let request = CatalogRequest { view, name, query, ..CatalogRequest::default() }.to_bytes();
     let mut confirms_after = |change: &dyn Fn(&mut World)| {
-        let last: Raw = world.call_bytes(CATALOG, &request).body();
+        let last: Raw = world.call_bytes("Holdfast.Catalog", &request).body();
         change(&mut world);
         let conditional = with_field_of(&request, VERSION, &last.0).unwrap();
-        *world.call_bytes(CATALOG, &conditional).body::<Raw>().0 == *UNCHANGED
+        *world.call_bytes("Holdfast.Catalog", &conditional).body::<Raw>().0 == *UNCHANGED
     };
     assert!(confirms_after(&|world| drop(world.write(Command::Noop))));
     assert!(!confirms_after(&|world| _ = world.report(&[(Some(Warning), "b")], &[])));
@@ -133,14 +136,14 @@ fn the_checks_of_a_refused_instance_stay_and_fail() {
     let mut refused = valid.clone();
     refused.service_token.clear();
     for writes in [true, false] {
-        let answer: ServicePublishResponse = world.call_bytes(PUBLISH, &refused.to_bytes()).body();
+        let answer: ServicePublishResponse = world.call_bytes("Holdfast.ServicePublish", &refused.to_bytes()).body();
         assert_eq!(answer.meta.index > 0, writes);
         assert_eq!(world.shown().matches(" critical:the node has no token").count(), 2);
     }
     world.send(&valid);
     assert_eq!(world.shown(), "passing passing: warning:slow");
     world.ctx.growth_refusal = Some("full".into());
-    world.call_bytes(PUBLISH, &refused.to_bytes());
+    world.call_bytes("Holdfast.ServicePublish", &refused.to_bytes());
     assert_eq!(world.consul_health(false).to_string().matches("the node has no token").count(), 2);
 }
 
@@ -206,14 +209,22 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
     world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
     for (status, output) in [(Passing, ""), (Critical, "the check fails"), (Warning, ""), (Passing, "")] {
         let body = publication(&[(Some(Passing), "up"), (Some(status), "why")], &[]).to_bytes();
-        let outcome = run_call(method(PUBLISH).unwrap(), &body, 0, &world.caller, false, &world.state, &world.ctx);
+        let outcome = run_call(
+            method("Holdfast.ServicePublish").unwrap(),
+            &body,
+            0,
+            &world.caller,
+            false,
+            &world.state,
+            &world.ctx,
+        );
         let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
         world.write(write.command);
         let checks = &world.consul_health(false)[0]["Checks"];
         assert_eq!((&checks[1]["Status"], &checks[2]), (&json!(status.as_str()), &Value::Null));
         assert_eq!(checks[1]["Output"], output);
         assert_eq!(world.shown(), if status == Critical { "failing critical:the check fails" } else { "passing" });
-        let repeated: ServicePublishResponse = world.call_bytes(PUBLISH, &body).body();
+        let repeated: ServicePublishResponse = world.call_bytes("Holdfast.ServicePublish", &body).body();
         assert_eq!((repeated.meta.index, repeated.lacks_room, repeated.own_rights.is_nil()), (0, true, false));
     }
 }
@@ -286,7 +297,8 @@ fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery()
         sent.services[0].reason = reason.to_owned();
         sent.services[0].tags = vec!["a".into(), "b".into()];
         sent.services[0].tags.rotate_left(usize::from(!reason.is_empty()));
-        let answers = [(); 2].map(|()| world.call_bytes(PUBLISH, &sent.to_bytes()).body::<ServicePublishResponse>());
+        let answers = [(); 2]
+            .map(|()| world.call_bytes("Holdfast.ServicePublish", &sent.to_bytes()).body::<ServicePublishResponse>());
         assert_eq!((answers.map(|it| it.meta.index > 0), world.shown().as_str()), ([true, false], shown));
     }
 }

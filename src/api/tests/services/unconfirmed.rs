@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use super::*;
 use crate::state::service::Status;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, Endpoints, view};
+use crate::wire::body::catalog::{CatalogRequest, CatalogResponse, Endpoints, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::service::health::{SERVICE_HEALTH, ServiceHealthResponse};
+use crate::wire::body::service::health::ServiceHealthResponse;
 use crate::wire::body::service::{ServiceSummariesResponse, ServiceSummary};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Decoder;
@@ -68,7 +68,7 @@ impl World {
     }
 
     fn catalog(&mut self, request: CatalogRequest) -> CallResult {
-        self.call_bytes(CATALOG, &request.to_bytes())
+        self.call_bytes("Holdfast.Catalog", &request.to_bytes())
     }
 
     /// Returns the agents that Consul's health has, in upper case if all checks of their row pass.
@@ -215,7 +215,7 @@ fn every_change_of_a_result_raises_the_index_and_wakes_its_watchers() {
             |key, value, filter| map(&[(key, text(value)), ("Filter", text(filter)), ("MinQueryIndex", number(seen))]);
         let consul = |mut request: CatalogRequest| {
             request.query.min_query_index = seen;
-            (CATALOG, request.to_bytes())
+            ("Holdfast.Catalog", request.to_bytes())
         };
         [
             (GET, nomad("ServiceName", "web", "")),
@@ -260,7 +260,7 @@ fn a_live_instance_that_a_lookup_omits_does_not_hide_the_unconfirmed_ones() {
 fn a_service_with_only_unconfirmed_instances_has_no_healthy_one() {
     let mut world = blue_is_silent();
     let counts = |world: &mut World| {
-        let health = world.call_bytes(SERVICE_HEALTH, &map(&[])).body::<ServiceHealthResponse>().health;
+        let health = world.call_bytes("Holdfast.ServiceHealth", &map(&[])).body::<ServiceHealthResponse>().health;
         [health.listed, health.states.node_down, health.unconfirmed, health.unavailable]
     };
     assert_eq!(counts(&mut world), [1, 3, 0, 0]);

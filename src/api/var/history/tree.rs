@@ -2,24 +2,24 @@
 
 use std::iter;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default, query_meta};
+use crate::api::Ctx;
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded, namespace_or_default, query_meta};
 use crate::api::auth::access::access;
 use crate::api::list::page::page_size;
 use crate::api::memory::{LISTED_ROW_BYTES, data_bytes};
 use crate::api::var::read::{ALL_NAMESPACES, open};
-use crate::api::{Ctx, Request};
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::table::Span;
 use crate::state::var::Var;
 use crate::state::var::history::losses::Point;
 use crate::state::var::history::{Content, Past, VarHistory};
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::history::{
-    DENIED, HistoryStatResponse, LAST_RUN, LOCKED, LOST, PastRequest, PastResponse, PastVariable, REMOVE, RESTORE,
-    REVERT,
+    DENIED, HistoryStatResponse, LAST_RUN, LOCKED, LOST, PastResponse, PastVariable, REMOVE, RESTORE, REVERT,
 };
 use crate::wire::entry::var::EncryptedItems;
+use crate::wire::methods::{VariablesAt, VariablesHistoryStat};
 use crate::wire::msgpack::Msg;
 
 use super::{Items, reply_index, why_off};
@@ -140,8 +140,8 @@ impl<'a> Tree<'a> {
 
 /// Holdfast.VariablesAt: the variables of a tree that were different at a point in time, among those that the caller may
 /// read.
-pub(in crate::api) fn past(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: PastRequest = arguments(request)?;
+pub(in crate::api) fn past(request: &Call<'_, VariablesAt>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let tree = Tree::of(&args.query, state)?;
     let allows = |path: &str, capability| access.acl.allows_variable(tree.namespace, path, capability);
@@ -166,12 +166,11 @@ pub(in crate::api) fn past(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             variables.push(change);
         }
     }
-    Ok(body(&PastResponse { version, incomplete: tree.gap(version, loss, ctx).to_owned(), variables, meta }))
+    Ok(request.reply(&PastResponse { version, incomplete: tree.gap(version, loss, ctx).to_owned(), variables, meta }))
 }
 
-/// Holdfast.VariablesHistoryStat.
-pub(in crate::api) fn stat(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: GenericRequest = arguments(request)?;
+pub(in crate::api) fn stat(request: &Call<'_, VariablesHistoryStat>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let tree = Tree::of(&args.query, state)?;
     let allows = |path: &str, capability| access.acl.allows_variable(tree.namespace, path, capability);
@@ -180,7 +179,7 @@ pub(in crate::api) fn stat(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let removable = || tree.vars("").filter(|var| allows(&var.path, VarCapability::Destroy));
     let freed: usize = removable().filter_map(|var| var.sealed.as_ref()).map(|items| items.bytes.0.len()).sum();
     let room = ctx.history_room.beside(data_bytes(state).saturating_sub(freed) as u64);
-    Ok(body(&HistoryStatResponse {
+    Ok(request.reply(&HistoryStatResponse {
         version: state.api_index().0,
         earlier: earlier.count() as u64,
         fits: why_off(ctx).is_empty() && state.would_keep(removable(), room),

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::cli::Failure;
-use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclReadRequest, ConsulAclResponse,
-    ConsulAclWriteRequest, ConsulAuthMethod, ConsulBindingRule, ConsulLink, ConsulNodeIdentity, ConsulPolicy,
-    ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
+    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclReadRequest, ConsulAclWriteRequest,
+    ConsulAuthMethod, ConsulBindingRule, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole,
+    ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::methods::{self};
 
 use super::compare::{Change, Comparison, Kind, Name, Plan, Stored};
 use super::record::{Journal, Part};
@@ -135,7 +135,7 @@ impl Table {
     fn read(run: &Run<'_>, ids: Vec<String>) -> Result<Table, Failure> {
         let query = run.context.fresh_query();
         let request = ConsulAclReadRequest { ids, secrets: true, query, ..Default::default() };
-        let reply: ConsulAclResponse = run.client.call("Holdfast.ConsulACLRead", &request)?;
+        let reply = run.client.invoke(methods::ConsulAclRead, &request)?;
         let mut table = Table::default();
         reply.policies.into_iter().for_each(|it| table.put(it.modify_index, Object::Policy(it)));
         reply.roles.into_iter().for_each(|it| table.put(it.modify_index, Object::Role(it)));
@@ -216,7 +216,7 @@ impl Table {
             return Ok(false);
         }
         let query = QueryOptions { auth_token: token.secret_id.clone(), ..run.context.fresh_query() };
-        let own = match run.client.call::<_, WhoAmIResponse>("ACL.WhoAmI", &GenericRequest { query }) {
+        let own = match run.client.invoke(methods::AclWhoAmI, &GenericRequest { query }) {
             Err(error) if error.refusal().is_some() || error.kind().rejects_token() => None,
             reply => reply?.identity.and_then(|it| it.acl_token).filter(|own| own.kind == "management"),
         };
@@ -311,7 +311,7 @@ fn write(
     journal.announce(Part::Acl, table.sum, after.sum)?;
     let changes = ConsulAclChanges { datacenter: table.datacenter.clone(), ..changes_of(batch) };
     let request = ConsulAclWriteRequest::new(mode::COPY, changes, run.context.write());
-    let Err(error) = run.client.call::<_, ConsulAclResponse>("Holdfast.ConsulACLWrite", &request) else {
+    let Err(error) = run.client.invoke(methods::ConsulAclWrite, &request) else {
         *table = after;
         return Ok(());
     };

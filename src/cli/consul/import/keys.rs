@@ -10,8 +10,9 @@ use crate::cli::Failure;
 use crate::cli::kv::operation;
 use crate::cli::kv::read::pages;
 use crate::cli::kv::transfer::next_batch;
-use crate::wire::body::kv::{KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
+use crate::wire::body::kv::{KvListRequest, KvOperation, KvWriteRequest};
 use crate::wire::entry::kv::KvVerb;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Bytes;
 
 use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_of};
@@ -145,7 +146,7 @@ pub(super) fn copy(run: &Run<'_>, plan: Plan<Contents>, journal: &mut Journal) -
         let after = sum.wrapping_add(sum_of(differences));
         journal.announce(Part::Keys, sum, after)?;
         let request = KvWriteRequest { ops, write: run.context.write() };
-        if !run.client.call::<_, KvWriteResponse>("Holdfast.KVTxn", &request)?.applied {
+        if !run.client.invoke(methods::KvTxn, &request)?.applied {
             // The other writer may have written just what this run has announced.
             journal.announce(Part::Keys, sum, sum)?;
             return Err(changed_meanwhile(Part::Keys));

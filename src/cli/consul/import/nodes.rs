@@ -9,20 +9,19 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use crate::api::http::read_registration;
-use crate::api::service::agentless::{
-    BATCH_STEPS_MAX, BatchRequest, CATALOG_BATCH, CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest,
-    RegisterRequest,
-};
+use crate::api::service::agentless::BATCH_STEPS_MAX;
 use crate::base::ascii::path_segment;
 use crate::base::service::{CheckStatus, ID_BYTES_MAX};
 use crate::cli::Failure;
 use crate::client;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::agentless::{BatchRequest, DeregisterRequest, RegisterRequest};
+use crate::wire::body::catalog::{CatalogRequest, view};
 use crate::wire::body::query::GenericResponse;
 use crate::wire::class::ErrorKind;
 use crate::wire::entry::catalog::{CatalogRegistration, CatalogRemoval, CatalogStep};
 use crate::wire::entry::check::{kind, printable, printable_output};
 use crate::wire::entry::kv::SERF_HEALTH;
+use crate::wire::methods::{self};
 
 use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_of};
 use super::record::{Journal, Part};
@@ -132,7 +131,7 @@ impl Catalog<'_> {
             Catalog::Holdfast(run) => {
                 let (view, name, query) = (view.to_owned(), name.to_owned(), run.context.fresh_query());
                 let request = CatalogRequest { view, name, query, ..CatalogRequest::default() };
-                let reply: CatalogResponse = run.client.call(CATALOG, &request)?;
+                let reply = run.client.invoke(methods::HoldfastCatalog, &request)?;
                 Ok(serde_json::from_slice(&reply.json.0).map_err(|it| client::Error::Malformed(it.to_string()))?)
             }
         }
@@ -270,8 +269,12 @@ fn step_of(Change { name, old, new }: &Change<Contents>) -> CatalogStep {
 fn apply(run: &Run<'_>, step: CatalogStep) -> Result<GenericResponse, client::Error> {
     let (CatalogStep { registration, definitions, removal, .. }, write) = (step, run.context.write());
     match registration {
-        Some(registration) => run.client.call(CATALOG_REGISTER, &RegisterRequest { definitions, registration, write }),
-        None => run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { has_own_token: false, removal, write }),
+        Some(registration) => {
+            run.client.invoke(methods::CatalogRegister, &RegisterRequest { definitions, registration, write })
+        }
+        None => {
+            run.client.invoke(methods::CatalogDeregister, &DeregisterRequest { has_own_token: false, removal, write })
+        }
     }
 }
 
@@ -279,7 +282,7 @@ fn apply(run: &Run<'_>, step: CatalogStep) -> Result<GenericResponse, client::Er
 /// batch too large, or take no batch from this token or in their version.
 fn apply_batch(run: &Run<'_>, changes: &[Change<Contents>]) -> Result<bool, Failure> {
     let request = BatchRequest { steps: changes.iter().map(step_of).collect(), write: run.context.write() };
-    let Err(error) = run.client.call::<_, GenericResponse>(CATALOG_BATCH, &request) else { return Ok(true) };
+    let Err(error) = run.client.invoke(methods::CatalogBatch, &request) else { return Ok(true) };
     match error.kind() {
         ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade | ErrorKind::Denied => Ok(false),
         _ => rejection(error).map(|_| false),

@@ -3,11 +3,10 @@
 use serde_json::Value;
 
 use crate::cli::Failure;
-use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::consul_acl::MANAGEMENT_POLICY_ID;
 use crate::wire::body::kv::DEFAULT_VALUE_BYTES;
-use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::methods::{self};
 
 use super::acl_source::read_one;
 use super::http::{Consul, Refusal};
@@ -166,7 +165,7 @@ impl Target {
     /// Fails unless a server answers, and shows everything to the token.
     pub(super) fn read(run: &Run<'_>) -> Result<Target, Failure> {
         let request = GenericRequest { query: run.context.fresh_query() };
-        let reply: AgentSelfResponse = run.client.call("Holdfast.AgentSelf", &request)?;
+        let reply = run.client.invoke(methods::AgentSelf, &request)?;
         let config: Value = serde_json::from_str(&reply.config_json).unwrap_or_default();
         if config["Server"]["Enabled"] != true {
             let why = "the import needs the settings of a server, and an agent or relay answers: see --address";
@@ -174,7 +173,7 @@ impl Target {
         }
         let has_acls = config["ACL"]["Enabled"] == true;
         if has_acls {
-            let reply: WhoAmIResponse = run.client.call("ACL.WhoAmI", &request)?;
+            let reply = run.client.invoke(methods::AclWhoAmI, &request)?;
             if reply.identity.and_then(|it| it.acl_token).is_none_or(|token| token.kind != "management") {
                 let why = "the import needs one of holdfast's management tokens: see --token-file and HOLDFAST_TOKEN";
                 return Err(Failure::Usage(why.to_owned()));

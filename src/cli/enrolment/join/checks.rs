@@ -7,11 +7,11 @@ use crate::cli::{Failure, output};
 use crate::client::{self, Client, Settings};
 use crate::edge::enrolment::store::Credentials;
 use crate::server::io::RenewalError;
-use crate::wire::body::acl::{AclPolicySetRequest, AclPolicySetResponse, AclToken, WhoAmIResponse};
-use crate::wire::body::health::HealthResponse;
+use crate::wire::body::acl::{AclPolicySetRequest, AclToken};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Raw;
 use crate::wire::patch;
 
@@ -35,8 +35,7 @@ impl Join<'_> {
     /// Returns this server's own table of servers, if that names a leader. The others may still count a former server
     /// at its address.
     fn own_table(&self, held: &Credentials) -> Option<ServersResponse> {
-        let reply: ServersResponse =
-            self.own_process(held)?.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
+        let reply = self.own_process(held)?.invoke(methods::HoldfastServers, &ServersRequest::default()).ok()?;
         (!reply.leader.is_empty()).then_some(reply)
     }
 
@@ -47,8 +46,7 @@ impl Join<'_> {
 
     /// Whether the process reaches a leader and, if it is an agent, has a token that the servers accept.
     pub(super) fn is_healthy(&self, held: &Credentials) -> bool {
-        let health =
-            || self.own_process(held)?.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default()).ok();
+        let health = || self.own_process(held)?.invoke(methods::HoldfastHealth, &GenericRequest::default()).ok();
         let has_token = || health().is_some_and(|health| health.conditions.iter().all(|one| one.name != "no_session"));
         self.is_connected(held) && (self.machine.is_server || has_token())
     }
@@ -56,7 +54,8 @@ impl Join<'_> {
     fn has_ready_node(&self, held: &Credentials) -> bool {
         let query = query(held, &self.machine.acl_token().unwrap_or_default());
         let request = NodeSpecificRequest { node_id: held.record.node_id.clone(), query, ..Default::default() };
-        let reply = self.own_process(held).and_then(|client| client.call::<_, Raw>("Node.GetNode", &request).ok());
+        let reply =
+            self.own_process(held).and_then(|client| client.call::<_, Raw>(methods::NodeGetNode::NAME, &request).ok());
         reply.is_some_and(|reply| patch::text_at(&reply.0, &["Node", "Status"]) == Some("ready"))
     }
 
@@ -66,9 +65,7 @@ impl Join<'_> {
         let shows_vote = |table: &ServersResponse| table.generation > 0 && table.voters.contains(own);
         // The next command will ask the leader, whose table may change later than this server's.
         let of_leader = |table: ServersResponse| {
-            server_at(&table.leader, held)?
-                .call::<_, ServersResponse>("Holdfast.Servers", &ServersRequest::default())
-                .ok()
+            server_at(&table.leader, held)?.invoke(methods::HoldfastServers, &ServersRequest::default()).ok()
         };
         let votes = || self.own_table(held).filter(shows_vote).and_then(of_leader).filter(shows_vote).is_some();
         let works = || if is_server { votes() } else { self.has_ready_node(held) };
@@ -103,7 +100,7 @@ impl Join<'_> {
     /// No leader answers.
     pub(super) fn has_acl_token(&self, held: &Credentials, secret: &str) -> Result<bool, Failure> {
         let (client, request) = (servers_of(held)?, GenericRequest { query: query(held, secret) });
-        let exists = self.retry(|| match client.call::<_, WhoAmIResponse>("ACL.WhoAmI", &request) {
+        let exists = self.retry(|| match client.invoke(methods::AclWhoAmI, &request) {
             Err(error) if error.kind().rejects_token() => Ok(false),
             result => result.map(|_| true).map_err(|error| RenewalError::from(error.to_string())),
         });
@@ -128,13 +125,13 @@ pub(super) fn servers_of(held: &Credentials) -> Result<Client, Failure> {
 }
 
 fn token_verdict(client: &Client, query: QueryOptions) -> Result<Result<String, String>, client::Error> {
-    let reply: WhoAmIResponse = client.call("ACL.WhoAmI", &GenericRequest { query: query.clone() })?;
+    let reply = client.invoke(methods::AclWhoAmI, &GenericRequest { query: query.clone() })?;
     let AclToken { accessor_id, policies, roles, .. } = reply.identity.and_then(|it| it.acl_token).unwrap_or_default();
     let names = policies.unwrap_or_default();
     // An administrator who has changed the token's policies or roles has chosen its permissions.
     if let ([name], []) = (&names[..], &roles.unwrap_or_default()[..]) {
         let request = AclPolicySetRequest { names: names.clone(), query };
-        let reply = client.call::<_, AclPolicySetResponse>("ACL.GetPolicies", &request);
+        let reply = client.invoke(methods::AclGetPolicies, &request);
         // A token has no permission to read a policy that does not exist.
         if reply.as_ref().is_err_and(|error| error.kind().is_denial()) || reply?.policies.is_empty() {
             return Ok(Err(output::clean(&format!("the policy {name} of this agent's ACL token has been deleted"))));

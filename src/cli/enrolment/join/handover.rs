@@ -23,8 +23,8 @@ use crate::edge::node::from_consul::{self, Record};
 use crate::edge::node::services_dir;
 use crate::server::io::RenewalError;
 use crate::wire::body::kv::KvReadRequest;
-use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, ServiceRights};
-use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::methods::{self, Unary};
 
 use super::Join;
 use super::checks::{query, servers_of};
@@ -254,7 +254,7 @@ impl Inheritance {
             None => {
                 let request =
                     KvReadRequest { key: TRIAL_NAME.to_owned(), query: query(held, &own), ..KvReadRequest::default() };
-                if cluster.ask::<Raw>("Holdfast.KVRead", &request)?.is_none() {
+                if cluster.ask(methods::KvRead, &request)?.is_none() {
                     warn(NO_KEYS);
                 }
                 if cluster.rights(&own, Vec::new())?.is_some_and(|rights| rights.has_consul_tokens) {
@@ -339,8 +339,8 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     /// Returns `None` if the servers refuse the request's token.
-    fn ask<R: Msg>(&self, method: &str, request: &impl Msg) -> Result<Option<R>, Failure> {
-        let reply = self.join.retry(|| match self.client.call(method, request) {
+    fn ask<M: Unary>(&self, method: M, request: &M::Request) -> Result<Option<M::Reply>, Failure> {
+        let reply = self.join.retry(|| match self.client.invoke(method, request) {
             Err(error) if error.kind().rejects_token() => Ok(None),
             result => result.map(Some).map_err(|error| RenewalError::from(error.to_string())),
         });
@@ -348,6 +348,9 @@ impl Cluster<'_> {
     }
 
     fn rights(&self, token: &str, names: Vec<String>) -> Result<Option<ServiceRights>, Failure> {
-        self.ask(AGENT_SERVICE, &AgentServiceRequest { names, query: query(self.held, token), ..Default::default() })
+        self.ask(
+            methods::AgentService,
+            &AgentServiceRequest { names, query: query(self.held, token), ..Default::default() },
+        )
     }
 }

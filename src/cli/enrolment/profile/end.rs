@@ -6,10 +6,10 @@ use crate::base::time::format_rfc3339;
 use crate::cli::Context;
 use crate::client::{Client, Settings};
 use crate::edge::sys::clock;
-use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::class::client::display_text;
+use crate::wire::methods::{self};
 
 use super::{Profile, profile_use};
 
@@ -57,8 +57,8 @@ fn ask(profile: &Profile, context: &Context) -> Result<End, String> {
     let client = Client::new(Settings { address, tls, timeout, ..context.settings.clone() });
     let (region, auth_token) = (profile.credentials.record.region.clone(), profile.token.clone());
     let request = GenericRequest { query: QueryOptions { region, auth_token, ..context.query() } };
-    let reply: WhoAmIResponse =
-        client.call("ACL.WhoAmI", &request).map_err(|error| display_text(&error.to_string()).to_owned())?;
+    let reply =
+        client.invoke(methods::AclWhoAmI, &request).map_err(|error| display_text(&error.to_string()).to_owned())?;
     let token = reply.identity.and_then(|identity| identity.acl_token).ok_or("the reply has no token")?;
     let nanos = token.expiration_time.and_then(|time| go_time_unix_nanos(&time.0));
     Ok(nanos.map_or(End::Never, |nanos| End::At(nanos / 1_000_000_000)))

@@ -2,7 +2,8 @@
 
 use crate::cli::enrolment::admin;
 use crate::cli::{Context, Failure};
-use crate::wire::body::acl::{AclPolicy, AclPolicySetRequest, AclPolicySetResponse, AclPolicyUpsertRequest};
+use crate::wire::body::acl::{AclPolicy, AclPolicySetRequest, AclPolicyUpsertRequest};
+use crate::wire::methods::{self};
 
 const NAME: &str = "holdfast-read-only";
 /// The rules leave out `agent`, which would show the servers' logs and environments.
@@ -23,7 +24,7 @@ operator { policy = "read" }
 /// A call fails, or a policy of that name has other rules, which might show values.
 pub(super) fn write_policy(context: &Context) -> Result<String, Failure> {
     let request = AclPolicySetRequest { names: vec![NAME.to_owned()], query: context.fresh_query() };
-    let stored: AclPolicySetResponse = context.client().call("ACL.GetPolicies", &request)?;
+    let stored = context.client().invoke(methods::AclGetPolicies, &request)?;
     match stored.policies.get(NAME) {
         Some(policy) if policy.rules == RULES => {}
         Some(_) => {
@@ -34,7 +35,11 @@ pub(super) fn write_policy(context: &Context) -> Result<String, Failure> {
         None => {
             let [name, description, rules] = [NAME, "Made for read-only profiles", RULES].map(str::to_owned);
             let policies = vec![AclPolicy { name, description, rules, ..AclPolicy::default() }];
-            admin::write(context, "ACL.UpsertPolicies", &AclPolicyUpsertRequest { policies, write: context.write() })?;
+            admin::write(
+                context,
+                methods::AclUpsertPolicies,
+                &AclPolicyUpsertRequest { policies, write: context.write() },
+            )?;
         }
     }
     Ok(NAME.to_owned())

@@ -19,6 +19,7 @@ use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServersRequest, ServersResponse};
 use crate::wire::enrolment::RenewRequest;
+use crate::wire::methods::{self};
 
 use super::super::explained;
 use super::super::profile::Profile;
@@ -88,7 +89,7 @@ impl Listing {
         let rows = &self.reply.servers;
         let is_other = |own: HealthResponse| own.relay.is_none() && rows.iter().all(|row| row.name != own.name);
         rows.iter().all(|row| row.address != self.client.address())
-            && self.client.call("Holdfast.Health", &GenericRequest::default()).is_ok_and(is_other)
+            && self.client.invoke(methods::HoldfastHealth, &GenericRequest::default()).is_ok_and(is_other)
     }
 }
 
@@ -242,7 +243,7 @@ impl ProfileInUse {
     fn ask(&self, held: &Held, address: &str, timeout: Duration) -> Result<Listing, client::Error> {
         let (address, tls) = (address.to_owned(), Some(held.tls.clone()));
         let client = Client::new(Settings { address, tls, timeout, ..self.0.settings.clone() });
-        let reply = client.call("Holdfast.Servers", &ServersRequest::default())?;
+        let reply = client.invoke(methods::HoldfastServers, &ServersRequest::default())?;
         Ok(Listing { reply, client, replacements: held.replacements })
     }
 
@@ -359,7 +360,7 @@ impl ProfileInUse {
             let request = ServersRequest { known: listing.reply.mark, query, ..Default::default() };
             // Servers add up to a sixteenth to the wait.
             let limit = CHANGE_WAIT + CHANGE_WAIT / 16 + LIST_WAIT;
-            let Ok(reply) = listing.client.call_within("Holdfast.Servers", &request, limit) else { break };
+            let Ok(reply) = listing.client.invoke_within(methods::HoldfastServers, &request, limit) else { break };
             listing.reply = reply;
             self.take(&listing);
         }

@@ -8,8 +8,8 @@ use crate::cli::var::tree::{ALL_NAMESPACES, Tree};
 use crate::cli::var::{confirmation, purge, write};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::client::Client;
-use crate::wire::body::query::GenericResponse;
 use crate::wire::body::var::history::EraseRequest;
+use crate::wire::methods::{self};
 
 use super::remarks::{earlier_versions, stat};
 use super::{fetch, no_history};
@@ -20,7 +20,7 @@ const OUT_OF_REACH: &str =
 /// Erases the history at a path, or with `recursive` at every path that begins with it. Returns the index.
 fn erase(context: &Context, client: &Client, (namespace, path): (&str, &str), recursive: bool) -> Result<u64, Failure> {
     let request = EraseRequest { path: path.to_owned(), recursive, write: write(context, namespace) };
-    Ok(client.call::<_, GenericResponse>("Holdfast.VariableHistoryErase", &request)?.meta.index)
+    Ok(client.invoke(methods::VariableHistoryErase, &request)?.meta.index)
 }
 
 pub(super) fn one(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {

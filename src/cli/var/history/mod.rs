@@ -18,11 +18,11 @@ use crate::client::{Client, Error};
 use crate::console::log_line;
 use crate::state::var::history::RESTORE_AUTHOR;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{
-    DeletedListResponse, DeletedVariable, HistoryRequest, HistoryResponse, VariableHistory, VariableVersion,
-    VersionRequest,
+    DeletedVariable, HistoryRequest, VariableHistory, VariableVersion, VersionRequest,
 };
-use crate::wire::body::var::{Variable, VariablesReadResponse};
+use crate::wire::methods::{self};
 
 use self::words::{ago, who};
 
@@ -62,7 +62,7 @@ fn fetch(
     brief: bool,
 ) -> Result<VariableHistory, Error> {
     let request = HistoryRequest { path: path.to_owned(), brief, query: query(context, namespace) };
-    Ok(client.call::<_, HistoryResponse>("Holdfast.VariableHistory", &request)?.history)
+    Ok(client.invoke(methods::VariableHistory, &request)?.history)
 }
 
 /// Reads one version with its items.
@@ -76,7 +76,7 @@ pub(super) fn read_version(
     version: u64,
 ) -> Result<Variable, Failure> {
     let request = VersionRequest { path: path.to_owned(), version, query: query(context, namespace) };
-    let reply: VariablesReadResponse = client.call("Holdfast.VariableVersion", &request)?;
+    let reply = client.invoke(methods::VariableVersion, &request)?;
     let Some(var) = reply.data else {
         return Err(no_version(&fetch(context, client, (namespace, path), true)?, version));
     };
@@ -110,8 +110,7 @@ fn version_before(history: &VariableHistory, index: u64) -> Option<&VariableVers
 fn deleted_tree(context: &Context, namespace: &str, path: &str) -> Option<String> {
     let prefix = format!("{}/", path.trim_end_matches('*').trim_end_matches('/'));
     let query = QueryOptions { prefix: prefix.clone(), per_page: 1, ..query(context, namespace) };
-    let page: DeletedListResponse =
-        context.client().call("Holdfast.VariablesDeleted", &GenericRequest { query }).ok()?;
+    let page = context.client().invoke(methods::VariablesDeleted, &GenericRequest { query }).ok()?;
     (!page.deleted.is_empty()).then_some(prefix)
 }
 
@@ -195,7 +194,7 @@ fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, typed: 
     let query = QueryOptions { prefix: tree.prefix().to_owned(), per_page: PAGE_ITEMS, ..query(context, namespace) };
     let mut request = GenericRequest { query };
     loop {
-        let page: DeletedListResponse = client.call("Holdfast.VariablesDeleted", &request)?;
+        let page = client.invoke(methods::VariablesDeleted, &request)?;
         all.extend(page.deleted.into_iter().filter(|one| tree.contains(&one.path)));
         if page.meta.next_token.is_empty() {
             break;

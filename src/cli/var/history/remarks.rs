@@ -8,6 +8,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{HistoryStatResponse, VariableVersion};
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self};
 
 use super::fetch;
 use super::words::{ago, is_removal, who};
@@ -36,7 +37,7 @@ pub(in crate::cli::var) fn can_undo(context: &Context, client: &Client, var: (&s
 /// Returns the figures of a tree's history, if the servers tell them.
 pub(in crate::cli) fn stat(context: &Context, namespace: &str, tree: &str) -> Option<HistoryStatResponse> {
     let query = QueryOptions { prefix: tree.to_owned(), ..query(context, namespace) };
-    context.client().call("Holdfast.VariablesHistoryStat", &GenericRequest { query }).ok()
+    context.client().invoke(methods::VariablesHistoryStat, &GenericRequest { query }).ok()
 }
 
 /// Formats a number of earlier versions.

@@ -12,14 +12,14 @@ use crate::cli::var::{DEFAULT_NAMESPACE, PAGE_ITEMS, query, write};
 use crate::cli::{Context, Failure, output};
 use crate::client::pauses::Pauses;
 use crate::client::{Client, Error, Settings};
-use crate::wire::body::namespace::{Namespace, NamespaceListResponse};
+use crate::wire::body::namespace::Namespace;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{
-    TxnOp, TxnRequest, TxnResponse, Variable, VariableMetadata, VariablesListResponse, VariablesReadRequest,
-    VariablesReadResponse,
+    TxnOp, TxnRequest, Variable, VariableMetadata, VariablesListResponse, VariablesReadRequest,
 };
 use crate::wire::class::client::display_text;
 use crate::wire::class::without_position;
+use crate::wire::methods::{self, Unary};
 use crate::wire::msgpack::Msg;
 
 /// Maximum number of calls in flight, each on a connection of its own. Servers accept 100 from one address by default.
@@ -46,8 +46,8 @@ impl<'a> Calls<'a> {
     }
 
     /// Makes a call, and repeats it for up to `--timeout` after a failure that is not a refusal.
-    pub(super) fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
-        let attempt = || self.client.call(method, request);
+    pub(super) fn invoke<M: Unary>(&self, method: M, request: &M::Request) -> Result<M::Reply, Error> {
+        let attempt = || self.client.invoke(method, request);
         match attempt() {
             Err(error) if self.has_connected.load(Ordering::Relaxed) => {
                 Pauses::new(RETRY_DELAYS).repeat(error, Instant::now() + self.context.settings.timeout, attempt)
@@ -59,7 +59,7 @@ impl<'a> Calls<'a> {
     fn list(&self, namespace: &str, prefix: &str, per_page: i32, token: &str) -> Result<VariablesListResponse, Error> {
         let (prefix, next_token) = (prefix.to_owned(), token.to_owned());
         let query = QueryOptions { prefix, per_page, next_token, ..query(self.context, namespace) };
-        self.call("Variables.List", &GenericRequest { query })
+        self.invoke(methods::VariablesList, &GenericRequest { query })
     }
 
     /// Returns whether the path of any variable begins with `prefix`.
@@ -97,7 +97,7 @@ impl<'a> Calls<'a> {
     /// Returns the namespaces that the token may see and whose name begins with `prefix`.
     pub(super) fn namespaces(&self, prefix: &str) -> Result<Vec<Namespace>, Failure> {
         let query = QueryOptions { prefix: prefix.to_owned(), ..self.context.fresh_query() };
-        Ok(self.call::<_, NamespaceListResponse>("Namespace.ListNamespaces", &GenericRequest { query })?.namespaces)
+        Ok(self.invoke(methods::ListNamespaces, &GenericRequest { query })?.namespaces)
     }
 
     /// Returns the names of the namespaces with variables, which can be in a namespace that was never created. Names
@@ -123,7 +123,7 @@ impl<'a> Calls<'a> {
             let created = known.iter().filter(|one| one.name.contains('-'));
             filter.extend(created.map(|one| format!(" and VariableMetadata.Namespace != {:?}", one.name)));
             let query = QueryOptions { prefix: tree.prefix.clone(), filter, ..query(self.context, ALL_NAMESPACES) };
-            let skipped: VariablesListResponse = self.call("Variables.List", &GenericRequest { query })?;
+            let skipped = self.invoke(methods::VariablesList, &GenericRequest { query })?;
             names.extend(skipped.data.into_iter().map(|var| var.namespace));
         }
         Ok(names)
@@ -132,7 +132,7 @@ impl<'a> Calls<'a> {
     /// Reads a variable.
     pub(super) fn read(&self, namespace: &str, path: &str) -> Result<Option<Variable>, Failure> {
         let request = VariablesReadRequest { path: path.to_owned(), query: query(self.context, namespace) };
-        let reply = self.call::<_, VariablesReadResponse>("Variables.Read", &request);
+        let reply = self.invoke(methods::VariablesRead, &request);
         Ok(reply.map_err(|error| located(error, "reading", namespace, path))?.data)
     }
 
@@ -156,7 +156,7 @@ impl<'a> Calls<'a> {
                 return Ok(conflicts);
             }
             let request = TxnRequest { ops, write: write(self.context, DEFAULT_NAMESPACE) };
-            let reply: TxnResponse = match (self.call("Holdfast.VariablesTxn", &request), request.ops.as_slice()) {
+            let reply = match (self.invoke(methods::VariablesTxn, &request), request.ops.as_slice()) {
                 (Ok(reply), _) => reply,
                 (Err(error), [TxnOp { var: Some(var), .. }]) => {
                     return Err(located(error, "changing", &var.namespace, &var.path));

@@ -25,7 +25,7 @@ use crate::state;
 use crate::wire::archive;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::query::QueryOptions;
-use crate::wire::export::VARIABLES_EXPORT;
+use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
 /// Number of variables that are read before they are written out, which limits the memory in use.
@@ -131,7 +131,7 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
     let known = calls.namespaces(if namespace == ALL_NAMESPACES { "" } else { namespace })?;
     known.iter().filter(|one| selects(namespace, &one.name)).for_each(|one| to.namespace(one));
     let query = QueryOptions { namespace: namespace.to_owned(), prefix: tree.prefix.clone(), ..context.fresh_query() };
-    let is_streamed = export_stream::read(context, VARIABLES_EXPORT, &query, |part| {
+    let is_streamed = export_stream::read(context, methods::VariablesExport, &query, |part| {
         part.variables.into_iter().filter(|var| tree.contains(&var.path)).try_for_each(|var| {
             match var.error.is_empty() {
                 true => to.variable(&var.namespace, &var.path, var.items),

@@ -23,9 +23,9 @@ use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
-use crate::wire::body::query::GenericResponse;
 use crate::wire::body::var::history::DENIED;
 use crate::wire::body::var::{TxnOp, Variable};
+use crate::wire::methods::{self};
 
 /// Maximum number of variables that are held in memory.
 const WINDOW_VARIABLES: usize = 1024;
@@ -156,7 +156,7 @@ impl Import<'_> {
             let meta = Some(meta).filter(|meta| !meta.is_empty());
             let one = Namespace { name: name.clone(), description, meta, ..stored.cloned().unwrap_or_default() };
             let request = NamespaceUpsertRequest { namespaces: vec![one], write: self.context.write() };
-            match self.calls.call::<_, GenericResponse>("Namespace.UpsertNamespaces", &request) {
+            match self.calls.invoke(methods::UpsertNamespaces, &request) {
                 Ok(_) => {}
                 // Only a management token writes namespaces, and variables do not depend on them.
                 Err(error) if error.refusal().is_some() => {

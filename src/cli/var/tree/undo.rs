@@ -22,6 +22,7 @@ use crate::wire::body::var::history::{
     DENIED, LAST_RUN, LOCKED, LOST, PastRequest, PastResponse, PastVariable, REMOVE, RESTORE, REVERT,
 };
 use crate::wire::body::var::{TxnOp, Variable};
+use crate::wire::methods::{self};
 
 /// Number of writes between two steps of the progress.
 const WINDOW_WRITES: usize = 1024;
@@ -64,7 +65,7 @@ pub(in crate::cli::var) fn preview(
     version: u64,
 ) -> Option<PastResponse> {
     let query = QueryOptions { prefix: tree.to_owned(), per_page: 1, ..query(context, namespace) };
-    context.client().call("Holdfast.VariablesAt", &PastRequest { version, since: 0, query }).ok()
+    context.client().invoke(methods::VariablesAt, &PastRequest { version, since: 0, query }).ok()
 }
 
 /// Runs `var undo --recursive`.
@@ -153,7 +154,7 @@ fn read_plan(context: &Context, calls: &Calls<'_>, mut request: PastRequest) -> 
     progress.begin_variables("Reading the history", None);
     let mut plan = PastResponse::default();
     loop {
-        let page: PastResponse = calls.call("Holdfast.VariablesAt", &request)?;
+        let page = calls.invoke(methods::VariablesAt, &request)?;
         progress.add(page.variables.len());
         (plan.version, plan.incomplete) = (page.version, page.incomplete);
         plan.variables.extend(page.variables);

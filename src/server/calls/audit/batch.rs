@@ -2,10 +2,12 @@
 
 use crate::api::audit::Extract;
 use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::methods::Row;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{Call, Phase};
-use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, MergedOutline};
+use crate::wire::body::kv::merged::MergedOutline;
 use crate::wire::entry::kv::{BATCH_WRITES_MAX, KvVerb};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::AuditRecord;
@@ -15,7 +17,7 @@ use super::AuditRecord;
 pub(super) fn lines_of(cx: &ServerContext<'_>, call: &Call, batch: &AuditRecord<'_>) -> Option<Vec<String>> {
     let Phase::Active(active) = &call.phase else { return None };
     let may_be_applied = batch.result == "ok" || (batch.result == "unknown" && batch.objects.is_some());
-    if batch.method != KV_BATCH || !may_be_applied || batch.body.len() > SMALL_BODY_BYTES {
+    if !Row::of(batch.method).is(methods::KvBatch) || !may_be_applied || batch.body.len() > SMALL_BODY_BYTES {
         return None;
     }
     let MergedOutline { writes, ports } = MergedOutline::from_bytes(batch.body).ok()?;
@@ -25,12 +27,12 @@ pub(super) fn lines_of(cx: &ServerContext<'_>, call: &Call, batch: &AuditRecord<
         return None;
     }
     let (verbs, keys): (Vec<_>, Vec<_>) = writes.into_iter().take(BATCH_WRITES_MAX).map(|it| (it.verb, it.key)).unzip();
-    let mut extract = Extract::of(KV_APPLY, batch.body);
+    let mut extract = Extract::of(methods::KvApply::NAME, batch.body);
     extract.set_objects(keys);
-    let mut subject = extract.into_subject(KV_APPLY, &cx.current_state.load(), cx.ctx, batch.caller);
+    let mut subject = extract.into_subject(methods::KvApply::NAME, &cx.current_state.load(), cx.ctx, batch.caller);
     let (keys, time) = (std::mem::take(&mut subject.objects), cx.ctx.wall.rfc3339());
     let line = |(nth, (verb, key)): (u8, (String, String))| {
-        let mut record = AuditRecord { method: KV_APPLY, extract: None, ..*batch };
+        let mut record = AuditRecord { method: methods::KvApply::NAME, extract: None, ..*batch };
         if let Some(own) = active.written.filter(|_| batch.result == "ok").map(|written| written.nth(nth)) {
             (record.index, record.result) = (own.index, if own.conflict { "conflict" } else { "ok" });
         }

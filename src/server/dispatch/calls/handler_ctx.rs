@@ -4,8 +4,8 @@ use std::mem::swap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::methods::Need;
 use crate::api::outcome::Outcome;
-use crate::api::service::agentless::CATALOG_REGISTER;
 use crate::api::{Ctx, RaftStatus};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -16,7 +16,6 @@ use crate::server::context::context;
 use crate::server::io::{Output, Work};
 use crate::server::report::stats;
 use crate::server::tables::parked::Query;
-use crate::wire::body::node_agent::{PUBLISH, PUBLISH_PART};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::entry::CommandTag;
@@ -123,40 +122,39 @@ impl Server {
     /// Returns a copy of the shared context with data that only the event loop has, if the query's method needs any.
     fn ctx_with_loop_info(&mut self, now: Instant, query: &Query) -> Option<Box<Ctx>> {
         let node_id = || NodeSpecificRequest::from_bytes(&query.body).ok().map(|request| request.node_id);
-        Some(Box::new(match query.method.name {
-            "Status.HasNodeConn" => {
+        Some(Box::new(match query.method.row().needs? {
+            Need::NodeConn => {
                 let (_, established) = self.conns.nodes.of(&node_id()?).next()?;
                 Ctx { node_conn_established: Some(established), ..self.ctx.clone() }
             }
-            "Holdfast.NodeHeard" => {
+            Need::NodeHeard => {
                 let id = node_id()?;
                 let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&id).max(self.tasks.liveness.heard(&id))?;
                 Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
-            PUBLISH | PUBLISH_PART => {
+            Need::Room => {
                 Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
             }
-            CATALOG_REGISTER => Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx.clone() },
-            "Holdfast.VariablesHistoryStat" => {
+            Need::Parts => Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx.clone() },
+            Need::HistoryRoom => {
                 Ctx { history_room: self.history_room(&self.current_state.load()), ..self.ctx.clone() }
             }
-            "Holdfast.LockList" => {
+            Need::AllWaiters => {
                 Ctx { waiters_by_lock: Some(Arc::new(self.lock_queue.waiters_by_lock())), ..self.ctx.clone() }
             }
-            "Holdfast.LockRead" => Ctx { lock_waiters: self.lock_queue.waiters_of(&query.body), ..self.ctx.clone() },
-            "Holdfast.AgentSelf" => {
+            Need::Waiters => Ctx { lock_waiters: self.lock_queue.waiters_of(&query.body), ..self.ctx.clone() },
+            Need::Stats => {
                 let json = stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.streams);
                 Ctx { stats_json: Some(json), ..self.ctx.clone() }
             }
-            "Holdfast.Connections" => Ctx { connections: Some(Arc::new(self.conns.list_conns())), ..self.ctx.clone() },
-            "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
+            Need::Connections => Ctx { connections: Some(Arc::new(self.conns.list_conns())), ..self.ctx.clone() },
+            Need::Health => {
                 if self.relay.is_some() {
                     self.health.outages.want_probe();
                 }
                 self.check_health(now);
                 return None;
             }
-            _ => return None,
         }))
     }
 }

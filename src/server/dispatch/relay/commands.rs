@@ -1,5 +1,6 @@
 //! Dispatch for relays only: the calls that a relay answers itself.
 
+use crate::api::methods::RelayRequest;
 use crate::api::outcome::{Effect, Outcome, Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -8,7 +9,7 @@ use crate::server::calls::audit;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::context::{Next, context};
 use crate::server::relay::authorization::{self, Verdict};
-use crate::server::relay::calls::{self, RelayRequest};
+use crate::server::relay::calls::{self};
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::health::HealthResponse;
@@ -20,7 +21,7 @@ impl Server {
     /// Takes over a call if it is about this relay. Returns `None` for a call that is to be forwarded.
     pub(in crate::server::dispatch) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> Option<Next> {
         let active = self.calls.origin_and_active(id).filter(|(origin, _)| !matches!(origin, Origin::Command(_)))?.1;
-        let request = RelayRequest::of(active.query.method.name)?;
+        let request = active.query.method.row().at_relay?;
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
         if active.query.body.len() > SCANNED_BYTES_MAX {
             let text = with_status(400, format_args!("a command to a relay is limited to {SCANNED_BYTES_MAX} bytes"));
@@ -42,7 +43,7 @@ impl Server {
             // The server that has answered has counted the call.
             active.answered_remotely = question.answered_remotely;
         }
-        let (asked, at_nomad) = (question.query.method.name, self.forwarding.fronts_nomad());
+        let (asked, at_nomad) = (question.query.method, self.forwarding.fronts_nomad());
         if let Some(verdict) = authorization::on_answer(context!(self, now), (id, asked), answer, at_nomad) {
             let next = self.on_verdict(now, id, verdict);
             self.calls.resume(id, next);

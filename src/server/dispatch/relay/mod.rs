@@ -155,9 +155,9 @@ impl Server {
         if !self.conns.represented_node(conn).is_some_and(|node_id| relay.node_sessions.is_own(&node_id)) {
             return false;
         }
-        self.with_streams(now, |streams, cx| match method.name {
-            "Agent.Monitor" => streams.on_outcome(cx, key, monitor_of_node(&body), 0),
-            name => streams.refuse(cx, key, &unsupported(name)),
+        self.with_streams(now, |streams, cx| match method.row().logs {
+            true => streams.on_outcome(cx, key, monitor_of_node(&body), 0),
+            false => streams.refuse(cx, key, &unsupported(method.name)),
         });
         true
     }

@@ -13,6 +13,7 @@ use crate::wire::body::query::WriteRequest;
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::{OWN_TTL, SessionAction};
@@ -68,15 +69,17 @@ impl Forwarding {
                     pass,
                     write,
                 };
-                (Purpose::Session, "Session.Open", request.to_bytes())
+                (Purpose::Session, methods::SessionOpen::NAME, request.to_bytes())
             }
             SessionAction::Close(id, key) => {
                 let purpose = if cx.shutdown.is_draining() { Purpose::LastClose } else { Purpose::SessionUpkeep(id) };
-                (purpose, "Session.Close", SessionRequest { id, key, write }.to_bytes())
+                (purpose, methods::SessionClose::NAME, SessionRequest { id, key, write }.to_bytes())
             }
-            SessionAction::KeepAlive(id, key) => {
-                (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
-            }
+            SessionAction::KeepAlive(id, key) => (
+                Purpose::SessionUpkeep(id),
+                methods::SessionKeepAlive::NAME,
+                SessionRequest { id, key, write }.to_bytes(),
+            ),
         };
         let to = if relay.is_some() { self.servers.toward_leader(cx.rng) } else { self.servers.leader().cloned() };
         let deadline = (purpose == Purpose::LastClose).then(|| Deadline::at(cx.now + CLOSE_LIMIT));

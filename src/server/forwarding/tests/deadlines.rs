@@ -3,7 +3,6 @@
 use super::pair::{Pair, Via};
 use super::*;
 use crate::server::io::Listener;
-use crate::wire::body::kv::merged::KV_APPLY;
 use crate::wire::body::kv::{KvOperation, KvWriteRequest};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::rpc::RequestHead;
@@ -23,7 +22,7 @@ fn http(pair: &mut Pair, listener: Listener, line: &str) -> ConnId {
 /// Writes so many keys within one turn of the event loop that they are merged.
 fn write_keys(rig: &mut Rig) -> Vec<ConnId> {
     let op = KvOperation { verb: "set".into(), key: "k".into(), ..Default::default() };
-    let head = RequestHead { seq: 1, service_method: KV_APPLY.to_owned() }.to_bytes();
+    let head = RequestHead { seq: 1, service_method: "Holdfast.KVApply".to_owned() }.to_bytes();
     let bytes = [head, KvWriteRequest { ops: vec![op], write: rig::write() }.to_bytes()].concat();
     let conns: Vec<_> = (0..40).map(|_| rig.dial(1)).collect();
     conns.iter().for_each(|&conn| rig.hand_in(Input::Received { conn, bytes: &bytes }));

@@ -7,7 +7,7 @@ use super::*;
 use crate::server::context::Next;
 use crate::server::io::Listener;
 use crate::server::tests::rig::Log;
-use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedRequest, MergedResponse};
+use crate::wire::body::kv::merged::{Mergeable, MergedRequest, MergedResponse};
 use crate::wire::body::kv::{KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Bytes, Raw};
@@ -29,7 +29,7 @@ fn creations(count: usize, bytes: usize) -> Vec<(&'static str, KvWriteRequest)> 
 fn send(rig: &mut Rig, requests: &[(&str, KvWriteRequest)]) -> Vec<ConnId> {
     let peers = (1..).zip(requests).map(|(port, (host, _))| format!("{host}:{port}"));
     let conns: Vec<_> = peers.map(|peer| rig.accept(Listener::Rpc, &peer)).collect();
-    let head = RequestHead { seq: 1, service_method: KV_APPLY.to_owned() }.to_bytes();
+    let head = RequestHead { seq: 1, service_method: "Holdfast.KVApply".to_owned() }.to_bytes();
     for (&conn, (_, request)) in conns.iter().zip(requests) {
         rig.hand_in(Input::Received { conn, bytes: &[&[1][..], &head, &request.to_bytes()].concat() });
     }
@@ -114,7 +114,7 @@ fn a_refused_write_does_not_fail_the_others_and_pauses_the_batches() {
     send(pair.entry(), &creations(30, 1));
     assert_eq!(results(&mut pair, &conns).iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
     assert_eq!(entries(&pair), [1; 32]);
-    assert_eq!(audited(&pair.leader, "method")[..2], [KV_BATCH, KV_APPLY]);
+    assert_eq!(audited(&pair.leader, "method")[..2], ["Holdfast.KVBatch", "Holdfast.KVApply"]);
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_batch_does_not_exceed_the_quota() {
     let mut leader = own_sessions::leader_with(settings, 1);
     for (keys, is_taken) in [(["a", "b", "c"], false), (["a", "b", "a"], true), (["b", "a", "b"], true)] {
         let writes = keys.iter().flat_map(|key| request("set", key, 1).ops).collect();
-        let conn = leader.call(KV_BATCH, &MergedRequest { writes, ports: Vec::new(), write: rig::write() });
+        let conn = leader.call("Holdfast.KVBatch", &MergedRequest { writes, ports: Vec::new(), write: rig::write() });
         assert_eq!(leader.answer::<MergedResponse>(conn).is_ok(), is_taken, "{keys:?}");
     }
 }
@@ -226,7 +226,7 @@ fn a_direct_caller_can_neither_choose_its_ports_nor_exceed_a_batch() {
     {
         leader.audited.clear();
         let body = one.merged(&request(verb, "a", bytes).ops[0].to_bytes().repeat(count), &vec![7; count]);
-        let conn = leader.call(KV_BATCH, &Raw(body.to_vec().into()));
+        let conn = leader.call("Holdfast.KVBatch", &Raw(body.to_vec().into()));
         assert_eq!(leader.answer::<MergedResponse>(conn).is_ok(), lines == 2);
         let peers = audited(&leader, "peer");
         assert_eq!(peers.iter().filter(|peer| !peer.as_str().unwrap().ends_with(":7")).count(), lines);
@@ -239,7 +239,7 @@ fn a_batch_with_malformed_ports_is_refused() {
     let one = Mergeable::of(&request("set", "a", 1).to_bytes().into()).unwrap();
     let mut body = one.merged(&one.operation().repeat(2), &[7, 7]).to_vec();
     *body.last_mut().unwrap() = 0xa0;
-    leader.call(KV_BATCH, &Raw(body.into()));
+    leader.call("Holdfast.KVBatch", &Raw(body.into()));
     assert!(leader.current_state.load().kv("a").is_none());
 }
 

@@ -3,7 +3,6 @@
 use super::pair::{Pair, Via, of_cluster};
 use super::*;
 use crate::server::io::Listener;
-use crate::wire::body::kv::batch::KV_READ;
 use crate::wire::body::kv::{KvOperation, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse};
 use crate::wire::msgpack::Bytes;
 use crate::wire::rpc::RequestHead;
@@ -15,7 +14,7 @@ fn request(key: &str) -> KvReadRequest {
 /// Sends requests from these addresses within one turn of the event loop.
 fn send_from(rig: &mut Rig, requests: &[(&str, KvReadRequest)]) -> Vec<ConnId> {
     let conns: Vec<_> = requests.iter().map(|(peer, _)| rig.accept(Listener::Rpc, peer)).collect();
-    let head = RequestHead { seq: 1, service_method: KV_READ.to_owned() }.to_bytes();
+    let head = RequestHead { seq: 1, service_method: "Holdfast.KVRead".to_owned() }.to_bytes();
     for (&conn, (_, request)) in conns.iter().zip(requests) {
         rig.hand_in(Input::Received { conn, bytes: &[&[1][..], &head, &request.to_bytes()].concat() });
     }

@@ -7,7 +7,7 @@ use super::super::callers::Note;
 use super::super::{effective_caller, is_on_loopback};
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
-use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_LOCAL};
+use crate::api::service::agentless::NOT_LOCAL;
 use crate::api::{Caller, ProvenNode, quotas::Quotas};
 use crate::base::network::Network;
 use crate::forward::servers::Neighbour;
@@ -16,6 +16,7 @@ use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
 use crate::server::tables::calls::Destination;
 use crate::server::tests::rig::{node_id, query_options, registration, write};
+use crate::wire::body::agentless::DeregisterRequest;
 use crate::wire::caller::CallerNote;
 use crate::wire::class::with_status;
 use crate::wire::entry::catalog::CatalogRemoval;
@@ -349,7 +350,7 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
         ("10.0.0.2:1", "", true),
         ("10.0.0.8:1", "", true),
     ] {
-        let result = call(&mut rig, peer, CATALOG_DEREGISTER, &vouched(secret, &claim));
+        let result = call(&mut rig, peer, "Holdfast.CatalogDeregister", &vouched(secret, &claim));
         let expected = if is_accepted { Ok(()) } else { Err(with_status(403, NOT_LOCAL)) };
         assert_eq!(result, expected, "{peer} {secret}");
     }
@@ -357,7 +358,10 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     let cx: &ServerContext<'_> = context!(rig.server, rig.now);
     assert!(is_on_loopback(cx, &certified, false, &vouched(&known, &claim)));
     let passed_on = forwarded(&relay_settings(), &caller("192.0.2.7:1", &[]), &claim);
-    assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_LOCAL)));
+    assert_eq!(
+        call(&mut rig, "127.0.0.1:1", "Holdfast.CatalogDeregister", &passed_on),
+        Err(with_status(403, NOT_LOCAL))
+    );
 }
 
 #[test]
@@ -365,7 +369,7 @@ fn a_forwarder_vouches_only_for_a_local_caller_that_may_change_the_catalog() {
     let plain = DeregisterRequest { write: write(), ..DeregisterRequest::default() }.to_bytes();
     let noted = vouched("", &plain);
     for (peer, method, body, by_follower_and_relay) in [
-        ("127.0.0.1:1", CATALOG_DEREGISTER, &plain, [true, true]),
+        ("127.0.0.1:1", "Holdfast.CatalogDeregister", &plain, [true, true]),
         ("127.0.0.1:1", "Node.Deregister", &plain, [true, true]),
         ("127.0.0.1:1", "Node.Evaluate", &plain, [false, false]),
         ("192.0.2.7:1", "Node.Deregister", &plain, [false, false]),

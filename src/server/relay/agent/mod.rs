@@ -19,6 +19,7 @@ use crate::agent::node::not_registered;
 use crate::agent::requests::HostSettings;
 use crate::agent::step::{Action, Channel, Step};
 use crate::api::ProvenNode;
+use crate::api::methods::Row;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
@@ -35,12 +36,13 @@ use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{MaintenanceRequest, NodeHolderRequest};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, with_status};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
 use self::departure::Departure;
 use self::pings::Pings;
-use self::served::{ReplyTo, STATS, StatsCalls};
+use self::served::{ReplyTo, StatsCalls};
 use super::node_sessions::{NO_PATH, NodeSessions};
 
 pub(in crate::server) use self::served::unsupported;
@@ -48,7 +50,6 @@ pub(in crate::server) use self::served::unsupported;
 /// Time over which a fleet spreads its first heartbeats to a new leader that may be too old for pings.
 const GREETING_SPREAD: Duration = Duration::from_secs(5);
 
-const MAINTENANCE: &str = "Holdfast.ServiceMaintenance";
 /// The conditions that an outage of the servers causes. A whole fleet would publish them just as they end.
 const UNPUBLISHED_CONDITIONS: [&str; 8] = [
     "calls_failing",
@@ -233,7 +234,11 @@ impl NodeAgent {
             Action::CloseSession => links.sessions.close_own(cx),
             Action::AnswerOrder { ticket, error } => {
                 if let Some(to) = self.orders.remove(&ticket) {
-                    to.send(cx, MAINTENANCE, &error.map_or_else(|| Ok(QueryMeta::default().to_bytes()), Err));
+                    to.send(
+                        cx,
+                        methods::ServiceMaintenance::NAME,
+                        &error.map_or_else(|| Ok(QueryMeta::default().to_bytes()), Err),
+                    );
                 }
             }
             Action::CountProbe { passed } => {
@@ -369,8 +374,8 @@ impl NodeAgent {
         call: &RpcCall,
     ) {
         let to = ReplyTo::of(conn, call);
-        let result = match call.method.as_str() {
-            MAINTENANCE => match MaintenanceRequest::from_bytes(&call.body) {
+        let result = match Row::of(&call.method) {
+            row if row.is(methods::ServiceMaintenance) => match MaintenanceRequest::from_bytes(&call.body) {
                 Ok(request) => {
                     self.last_order += 1;
                     self.orders.insert(self.last_order, to);
@@ -379,13 +384,13 @@ impl NodeAgent {
                 }
                 Err(error) => Err(with_status(400, error)),
             },
-            STATS => return self.stats.on_call(cx, to),
-            "Holdfast.NodeHolder" => {
+            row if row.is(methods::ClientStatsStats) => return self.stats.on_call(cx, to),
+            row if row.is(methods::NodeHolder) => {
                 let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;
                 let holder = self.step(cx, links, |agent, step| agent.on_claim(step, &claimant)).flatten();
                 holder.map(|holder| holder.to_bytes()).ok_or_else(|| NO_PATH.to_owned())
             }
-            method => Err(unsupported(method)),
+            _ => Err(unsupported(&call.method)),
         };
         to.send(cx, &call.method, &result);
     }

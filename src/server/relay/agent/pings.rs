@@ -12,6 +12,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::wire::body::node_agent::{NodePingReply, NodePingRequest};
 use crate::wire::class::ErrorKind;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 /// Time after which a ping is given up, which bounds the number in flight.
@@ -81,7 +82,7 @@ impl Pings {
         let slack_millis = u64::try_from(self.schedule.slack(now).as_millis()).unwrap_or(u64::MAX);
         let body = NodePingRequest { slack_millis, hold_nanos: HOLD_NANOS, ..ping }.to_shared();
         for to in targets {
-            let request = OutboundRequest::call("Holdfast.NodePing", Arc::clone(&body));
+            let request = OutboundRequest::call(methods::NodePing::NAME, Arc::clone(&body));
             let ticket = forwarding.call(cx, &to, Purpose::Agent, request, Some(Deadline::at(now + PING_LIMIT)));
             self.in_flight.insert(ticket, (to, now));
         }

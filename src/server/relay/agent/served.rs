@@ -12,11 +12,10 @@ use crate::server::context::ServerContext;
 use crate::server::io::{NodeOutput, Output};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::with_status;
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire_structs;
 
-/// The method that returns the host's statistics.
-pub(super) const STATS: &str = "ClientStats.Stats";
 /// Maximum number of calls that wait for a sample.
 const WAITING_MAX: usize = 64;
 /// Time allowed for a sample, which may read from a disk that hangs.
@@ -72,7 +71,11 @@ impl StatsCalls {
 
     pub(super) fn on_call(&mut self, cx: &mut ServerContext<'_>, to: ReplyTo) {
         if self.waiting.len() >= WAITING_MAX {
-            return to.send(cx, STATS, &Err(with_status(429, "too many calls wait for the host's statistics")));
+            return to.send(
+                cx,
+                methods::ClientStatsStats::NAME,
+                &Err(with_status(429, "too many calls wait for the host's statistics")),
+            );
         }
         self.waiting.push(to);
         if self.deadline.is_none() {
@@ -93,6 +96,8 @@ impl StatsCalls {
             Err(why) => Err(format!("the host's statistics cannot be read: {why}")),
         };
         self.deadline = None;
-        std::mem::take(&mut self.waiting).into_iter().for_each(|to| to.send(cx, STATS, &result));
+        std::mem::take(&mut self.waiting)
+            .into_iter()
+            .for_each(|to| to.send(cx, methods::ClientStatsStats::NAME, &result));
     }
 }

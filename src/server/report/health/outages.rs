@@ -18,6 +18,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::patch::{Patch, patched};
 
 use super::GRACE;
@@ -262,7 +263,8 @@ impl Outages {
         let any = || forwarding.servers.alive().next().filter(|_| cx.settings.is_relay());
         let Some(to) = forwarding.servers.leader().or_else(any).cloned() else { return };
         let patch = Patch { region: Some(&cx.settings.region), ..Patch::default() };
-        let request = OutboundRequest::call("Status.Leader", patched(&[], &patch).unwrap_or_default().into());
+        let request =
+            OutboundRequest::call(methods::StatusLeader::NAME, patched(&[], &patch).unwrap_or_default().into());
         self.probed_at = Some(cx.now);
         // The checks time the probe, because they wait for the input that arrived during a pause of this process.
         self.probe = Some(forwarding.call(cx, &to, Purpose::Probe, request, None));

@@ -1,11 +1,11 @@
 //! Tests of the removal of nodes that are down.
 
 use super::*;
-use crate::api::service::agentless::{CATALOG_REGISTER, RegisterRequest};
 use crate::base::time::WallTime;
 use crate::server::io::{Listener, Settings};
 use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
+use crate::wire::body::agentless::RegisterRequest;
 use crate::wire::body::node::DrainStrategy;
 use crate::wire::entry::catalog::CatalogRegistration;
 use crate::wire::msgpack::{Msg, Raw};
@@ -118,7 +118,7 @@ fn a_node_without_an_agent_is_never_down_or_purged() {
     let mut rig = with_down_nodes(0, AFTER);
     let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
     let request = RegisterRequest { definitions: Vec::new(), registration, write: write() };
-    let head = RequestHead { seq: 1, service_method: CATALOG_REGISTER.to_owned() };
+    let head = RequestHead { seq: 1, service_method: "Holdfast.CatalogRegister".to_owned() };
     let conn = rig.accept(Listener::Rpc, "127.0.0.1:4000");
     rig.say(conn, &[vec![1], head.to_bytes(), request.to_bytes()].concat());
     rig.answer::<Raw>(conn).unwrap();

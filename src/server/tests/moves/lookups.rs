@@ -7,10 +7,10 @@ use crate::conn::RpcCall;
 use crate::server::io::{Listener, Token};
 use crate::server::tests::rig::START;
 use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, WhoAmIResponse};
-use crate::wire::body::catalog::{CATALOG, Endpoints};
+use crate::wire::body::catalog::Endpoints;
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::QueryMeta;
-use crate::wire::body::registration::{AGENT_SERVICE, ServiceRights};
+use crate::wire::body::registration::ServiceRights;
 use crate::wire::body::service::ServiceByNameResponse;
 use crate::wire::msgpack::{Encoder, Fields};
 
@@ -42,7 +42,7 @@ impl Catalog {
         if self.refused.is_some_and(|name| name == query.auth_token || name == query.namespace) {
             return Some(Err("Permission denied"));
         }
-        if call.method == AGENT_SERVICE {
+        if call.method == "Holdfast.AgentService" {
             let writes_agent = query.auth_token == "writer";
             let reads_agent = writes_agent || query.auth_token == "reader";
             return Some(Ok(
@@ -57,7 +57,7 @@ impl Catalog {
         }
         let index = (!query.allow_stale).then(|| self.delayed_index.take()).flatten().unwrap_or(self.indexes[server]);
         let meta = QueryMeta { index, known_leader: !self.is_leaderless, ..QueryMeta::default() };
-        if call.method == CATALOG {
+        if call.method == "Holdfast.Catalog" {
             return Some(Ok(endpoints(&meta)));
         }
         (meta.index > query.min_query_index)

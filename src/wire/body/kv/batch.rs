@@ -10,7 +10,6 @@ use crate::wire::patch::{Patch, rewrite};
 
 use super::KvReadResponse;
 
-pub(crate) const KV_READ: &str = "Holdfast.KVRead";
 /// Maximum number of keys in one call.
 pub(crate) const BATCH_KEYS_MAX: usize = 64;
 

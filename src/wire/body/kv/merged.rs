@@ -11,9 +11,6 @@ use crate::wire_structs;
 
 use super::{KvOperation, KvWriteResponse};
 
-pub(crate) const KV_APPLY: &str = "Holdfast.KVApply";
-pub(crate) const KV_BATCH: &str = "Holdfast.KVBatch";
-
 wire_structs! {
     /// Arguments of Holdfast.KVBatch.
     pub struct MergedRequest {

@@ -5,7 +5,6 @@ use crate::wire_structs;
 
 use super::{ServiceSummary, StateCounts};
 
-pub(crate) const SERVICE_HEALTH: &str = "Holdfast.ServiceHealth";
 /// Maximum number of services that a [`ServiceHealth`] names.
 pub(crate) const NAMED_SERVICES_MAX: usize = 20;
 

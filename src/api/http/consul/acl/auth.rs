@@ -9,6 +9,7 @@ use crate::api::http::routes::PlanResult;
 use crate::wire::body::consul_acl::{ConsulAuthMethod, ConsulBindingRule, ConsulLoginRequest};
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::WriteRequest;
+use crate::wire::methods::{self};
 
 use super::{nanos, skip_generated, template_variable};
 
@@ -19,7 +20,7 @@ impl ConsulRequest<'_> {
         let write = WriteRequest { auth_token: String::new(), ..self.write() };
         let call = |login: ConsulLoginRequest| {
             let arguments = ConsulLoginRequest { write: write.clone(), ..login };
-            self.call("Holdfast.ConsulLogin", &arguments, ConsulRendering::AclToken)
+            self.call(methods::ConsulLogin, &arguments, ConsulRendering::AclToken)
         };
         call(parse(self.body(|| call(ConsulLoginRequest::default()))?, login)?)
     }
@@ -28,7 +29,7 @@ impl ConsulRequest<'_> {
     pub(super) fn logout(&self) -> PlanResult {
         self.only("POST")?;
         let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
-        self.call("Holdfast.ConsulLogout", &WriteOnly { write }, ConsulRendering::Logout)
+        self.call(methods::ConsulLogout, &WriteOnly { write }, ConsulRendering::Logout)
     }
 }
 

@@ -17,6 +17,7 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, WriteRequest};
+use crate::wire::methods::{self};
 
 use super::registration::{Object, Parsed, parse, parse_large};
 use super::{ConsulRendering, ConsulRequest, token_in};
@@ -48,7 +49,7 @@ impl ConsulRequest<'_> {
             (kind::TOKEN, "self") => {
                 self.only("GET")?;
                 let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
-                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, rendering)
+                self.call(methods::ConsulAclSelf, &GenericRequest { query: self.read()? }, rendering)
             }
             (word, rest) => match KINDS.into_iter().find(|(kind, list)| word == *kind || (word, rest) == (*list, "")) {
                 None => Err(self.not_served()),
@@ -65,7 +66,7 @@ impl ConsulRequest<'_> {
         let call = |bootstrap_secret| {
             let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
             let arguments = AclBootstrapRequest { bootstrap_secret, write };
-            self.call("ACL.Bootstrap", &arguments, ConsulRendering::AclBootstrap)
+            self.call(methods::AclBootstrap, &arguments, ConsulRendering::AclBootstrap)
         };
         match self.body(|| call(String::new()))? {
             [] => call(String::new()),
@@ -87,7 +88,7 @@ impl ConsulRequest<'_> {
             query: self.read()?,
             ..Default::default()
         };
-        self.call("Holdfast.ConsulACLRead", &arguments, ConsulRendering::AclList)
+        self.call(methods::ConsulAclRead, &arguments, ConsulRendering::AclList)
     }
 
     fn acl_object(&self, kind: &str, rest: &str) -> PlanResult {
@@ -95,7 +96,7 @@ impl ConsulRequest<'_> {
             let (id, name, query) = (id.to_owned(), name.to_owned(), self.read()?);
             let arguments =
                 ConsulAclReadRequest { kind: kind.to_owned(), id, name, secrets: true, query, ..Default::default() };
-            self.call("Holdfast.ConsulACLRead", &arguments, rendering(kind))
+            self.call(methods::ConsulAclRead, &arguments, rendering(kind))
         };
         match (self.request.method.as_str(), rest.split_once('/')) {
             (_, Some(("name", ""))) => Err(refusal(400, &format!("Missing {kind} Name"))),
@@ -160,7 +161,7 @@ impl ConsulRequest<'_> {
 
     fn write_acls(&self, mode: &str, changes: ConsulAclChanges, rendering: ConsulRendering) -> PlanResult {
         let arguments = ConsulAclWriteRequest::new(mode, changes, self.write());
-        self.call("Holdfast.ConsulACLWrite", &arguments, rendering)
+        self.call(methods::ConsulAclWrite, &arguments, rendering)
     }
 }
 

@@ -51,7 +51,7 @@ fn mentioned_owners(text: &str) -> Vec<String> {
 
 /// The facts about the instances of Consul's files that the files lack.
 #[derive(Debug, Default)]
-pub(super) struct FileFacts {
+pub(super) struct FileInfo {
     /// The servers' `consul.namespace`, once it is known.
     pub(super) namespace: Option<String>,
     /// The last address of each host name. `None` is the node's.
@@ -62,7 +62,7 @@ fn has_host(setup: &NodeSetup, host: &str) -> bool {
     setup.instances.iter().filter_map(|one| one.details()).any(|details| details.extras.host == host)
 }
 
-impl FileFacts {
+impl FileInfo {
     /// Notes the address of a host name. Returns whether that changes an instance.
     pub(super) fn set_address(&mut self, setup: &NodeSetup, host: &str, address: Option<IpAddr>) -> bool {
         self.addresses.retain(|host, _| has_host(setup, host));

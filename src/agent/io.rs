@@ -11,7 +11,7 @@ use super::changes::Amendment;
 use super::formats::lacks_caller;
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
-use crate::wire::body::registration::{OwnRights, Registration};
+use crate::wire::body::registration::{OwnPermissions, Registration};
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl FileMemory {
 
 /// The services that the agent's own token may publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permissions(pub(crate) Box<OwnRights>);
+pub struct Permissions(pub(crate) Box<OwnPermissions>);
 
 impl Registrations {
     pub(crate) fn new(services: Vec<Arc<Registration>>, permissions: Option<Permissions>) -> Registrations {

@@ -16,13 +16,13 @@ use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{Claimant, NodePingRequest};
 use crate::wire::body::node_call::{AgentFields, NodeUpdateResponse};
-use crate::wire::body::registration::{OwnRights, token_digest};
+use crate::wire::body::registration::{OwnPermissions, token_digest};
 use crate::wire::entry::check::printable;
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
-use super::files::FileFacts;
+use super::files::FileInfo;
 use super::node::{Registration, not_registered};
 use super::publisher::Publisher;
 use super::requests::{HostInfo, HostSettings, consul_id, long_id};
@@ -58,7 +58,7 @@ pub(crate) struct Agent {
     /// Counts the lookups of the address that have failed in a row.
     lookups: Backoff,
     checks: Checks,
-    files: FileFacts,
+    files: FileInfo,
     registration: Registration,
     publisher: Publisher,
     /// Whether there was no leader to call at the last [`Agent::on_due`].
@@ -68,7 +68,7 @@ pub(crate) struct Agent {
 impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
-        let files = FileFacts::default();
+        let files = FileInfo::default();
         let of_node = checks.note_files(&setup);
         checks.configure(now, files.configured(&setup), &of_node);
         checks.set_orders(setup.maintenance.clone());
@@ -92,7 +92,7 @@ impl Agent {
     }
 
     /// Returns what the token of `node.token_file` may publish, if the servers have ever said so.
-    pub(crate) fn own_rights(&self) -> Option<&OwnRights> {
+    pub(crate) fn own_permissions(&self) -> Option<&OwnPermissions> {
         let token = self.setup().service_token.as_ref().map_or("", |token| &token.0);
         self.publisher.permissions.as_ref().map(|it| &*it.0).filter(|it| it.token_digest == token_digest(token))
     }
@@ -100,7 +100,7 @@ impl Agent {
     /// Notes whether the node is drained, as the servers have just told a program's call.
     pub(super) fn on_drain_known(&mut self, step: &mut Step<'_>, is_drained: bool) {
         if let Some(old) = self.publisher.permissions.as_ref().filter(|it| it.0.is_drained != is_drained) {
-            self.publisher.store(step, OwnRights { is_drained, ..OwnRights::clone(&old.0) });
+            self.publisher.store(step, OwnPermissions { is_drained, ..OwnPermissions::clone(&old.0) });
         }
     }
 
@@ -201,7 +201,7 @@ impl Agent {
         let of_programs =
             self.checks().registered().filter_map(|one| one.program()).filter(|it| self.is_refused(&it.id));
         // A token that the servers do not know has no accessor.
-        let is_unknown = self.own_rights().is_some_and(|own| own.has_acls && own.accessor.is_empty());
+        let is_unknown = self.own_permissions().is_some_and(|own| own.has_acls && own.accessor.is_empty());
         let own = self.setup().service_token.iter().filter(|_| is_unknown);
         of_programs.map(|program| &program.token).chain(own).cloned().collect()
     }
@@ -264,7 +264,7 @@ impl Agent {
         self.is_cut_off = !can_call;
         self.follow_namespace(step.now);
         if self.checks.lacks_verdict()
-            && let Some(own) = self.own_rights().cloned()
+            && let Some(own) = self.own_permissions().cloned()
         {
             self.checks.presume_verdicts(&own);
         }

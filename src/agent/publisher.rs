@@ -21,7 +21,7 @@ use crate::conn::Refusal;
 use crate::state::service::id_hash;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
-use crate::wire::body::registration::OwnRights;
+use crate::wire::body::registration::OwnPermissions;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
@@ -341,7 +341,7 @@ impl Publisher {
             }
         }
         // The other instances may be judged differently now.
-        if self.remember(step, &answer.own_rights) && is_of_change {
+        if self.remember(step, &answer.own_permissions) && is_of_change {
             self.on_health_changed();
         }
         let has_checks = answer.stores_checks || !self.has_sent_checks;
@@ -375,16 +375,16 @@ impl Publisher {
     }
 
     /// Stores the rights that a reply has, if any. Returns whether they are new.
-    fn remember(&mut self, step: &mut Step<'_>, rights: &Raw) -> bool {
-        OwnRights::from_bytes(&rights.0)
+    fn remember(&mut self, step: &mut Step<'_>, permissions: &Raw) -> bool {
+        OwnPermissions::from_bytes(&permissions.0)
             .ok()
-            .filter(|_| !rights.is_nil())
-            .is_some_and(|rights| self.store(step, rights))
+            .filter(|_| !permissions.is_nil())
+            .is_some_and(|permissions| self.store(step, permissions))
     }
 
     /// Returns whether the rights are new.
-    pub(super) fn store(&mut self, step: &mut Step<'_>, rights: OwnRights) -> bool {
-        let new = Permissions(Box::new(rights));
+    pub(super) fn store(&mut self, step: &mut Step<'_>, permissions: OwnPermissions) -> bool {
+        let new = Permissions(Box::new(permissions));
         let is_new = self.permissions.as_ref() != Some(&new);
         if is_new {
             step.actions.push(Action::Io(NodeOutput::SavePermissions(new.clone())));

@@ -297,7 +297,7 @@ pub(crate) fn is_small_result(result: &ApplyResult) -> bool {
     }
     let ApplyResult::Vars(outcomes) = result else { return true };
     let shown = outcomes.iter().filter_map(|outcome| match outcome {
-        VarOutcome::Conflict(Some(var)) => var.sealed.as_ref(),
+        VarOutcome::Conflict(Some(var)) => var.encrypted.as_ref(),
         _ => None,
     });
     shown.map(|items| items.bytes.0.len()).sum::<usize>() <= SMALL_READ_BYTES

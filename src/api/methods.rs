@@ -32,7 +32,7 @@ pub(crate) enum Need {
     /// [`Need::Parts`], and the reasons for which instances may not grow.
     Room,
     Parts,
-    HistoryRoom,
+    HistorySpace,
     AllWaiters,
     Waiters,
     Stats,
@@ -304,7 +304,7 @@ methods! {
     FileSystemList Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     FileSystemStat Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, "agent:read", COMMON;
-    AgentService Light vital at_agent => service::catalog::rights, "filtered" new, COMMON;
+    AgentService Light vital at_agent => service::catalog::permissions, "filtered" new, COMMON;
     CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, "operator:read" new, COMMON;
     CaRetire Light => admin::retire_authorities, "management" new, COMMON;
     CaRotate Heavy small(cost::never) => admin::rotate_authority, "management" new, COMMON;
@@ -402,7 +402,7 @@ methods! {
     VariableVersion Light => var::history::read, "variables:history" new, NAMESPACED.records(Always);
     VariablesAt Heavy small(cost::never) => var::history::tree::past, "filtered" new, NAMESPACED.records(Always);
     VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, "filtered" new, NAMESPACED;
-    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistoryRoom) => var::history::tree::stat, "filtered" new,
+    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => var::history::tree::stat, "filtered" new,
         NAMESPACED;
     VariablesTxn Heavy batched => var::write::txn, "variables:write" new, Audit::with(&[VarOps]).in_namespace();
     HostVolumeList Light => stubs::list_freely, "filtered" (nomad "namespace:host-volume-read"), COMMON;

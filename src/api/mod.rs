@@ -341,7 +341,7 @@ pub struct Ctx {
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
-    pub sealer: Option<Arc<var::encryption::VariableCipher>>,
+    pub cipher: Option<Arc<var::encryption::VariableCipher>>,
     /// The recent results of fetching the keys of auth methods.
     pub fetched_keys: Arc<BTreeMap<KeySource, FetchedKeys>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
@@ -379,7 +379,7 @@ pub struct Ctx {
     /// The part of it that data and connections took when they were last measured.
     pub taken_bytes: usize,
     /// For Holdfast.VariablesHistoryStat: the room of the history of variables.
-    pub history_room: var::history::HistoryRoom,
+    pub history_space: var::history::HistorySpace,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
@@ -406,7 +406,7 @@ impl Ctx {
             signer: None,
             is_abandoned: None,
             older_signer: None,
-            sealer: None,
+            cipher: None,
             fetched_keys: Arc::default(),
             acl_bootstrap_reset: None,
             acl_bootstrap_reset_fault: None,
@@ -424,7 +424,7 @@ impl Ctx {
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,
             taken_bytes: 0,
-            history_room: var::history::HistoryRoom::default(),
+            history_space: var::history::HistorySpace::default(),
             skipped_indexes: Arc::new([]),
         }
     }

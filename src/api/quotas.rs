@@ -105,5 +105,5 @@ pub(crate) fn used_in(server: &ServerInfo, state: &State, namespace: &str) -> Va
 
 /// Returns the usage of the variable that a write stores.
 fn written_by(op: &VarOp) -> VarUsage {
-    VarUsage::of_stored(&op.path, op.sealed.as_ref())
+    VarUsage::of_stored(&op.path, op.encrypted.as_ref())
 }

@@ -44,7 +44,7 @@ pub struct ServerEntry {
     /// Time since the server was last heard from; zero for this server, `None` if never.
     pub last_heard: Option<Duration>,
     /// The longest silence that is normal, given how often the server is heard from.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Last index of the server's log, as last reported.
     pub last_index: u64,
     /// The server's term, as last reported.
@@ -74,7 +74,7 @@ pub(crate) const DATABASE_UNREACHABLE: &str = "database_unreachable";
 impl ServerEntry {
     /// Whether the server runs, by its latest heartbeats. Its status shows a failure only seconds later.
     pub(in crate::api) fn answers(&self) -> bool {
-        self.status == ServerStatus::Alive && self.last_heard <= Some(self.patience)
+        self.status == ServerStatus::Alive && self.last_heard <= Some(self.timeout)
     }
 
     /// Whether this other server last reported that its database does not answer.

@@ -76,7 +76,7 @@ pub struct ServerInfo {
     /// The secret that derives from Consul's gossip key, which agents may ask this server to prove. Empty for none.
     pub gossip_secret: crate::wire::raft::KeyFile,
     /// Quotas per namespace and per client address.
-    pub shares: quotas::Quotas,
+    pub quotas: quotas::Quotas,
     /// Key material for the secrets that this server generates.
     pub entropy: auth::secrets::Entropy,
     /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.

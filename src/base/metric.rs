@@ -166,7 +166,7 @@ metrics! {
         "How much of its share of variables the fullest namespace has taken, 1 for all of it.";
     DataBytes: Gauge "holdfast.data.bytes" "holdfast_data_bytes" None,
         "Estimated memory of the stored data, in bytes.";
-    DataRoom: Gauge "holdfast.data.room" "holdfast_data_room_bytes" None,
+    DataSpace: Gauge "holdfast.data.room" "holdfast_data_room_bytes" None,
         "Memory that the data may take, in bytes: 3/8 of limits.memory at the member that has least.";
     DataFill: Gauge "holdfast.data.fill" "holdfast_data_fill_ratio" None,
         "How much of its room in memory the data has taken, 1 for all of it.";

@@ -393,8 +393,8 @@ impl Applier {
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
             list.shrink_to(NOTICES_KEPT);
         }
-        let root = std::mem::take(&mut round.state_changed).then(|| self.current_state());
-        (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
+        let state = std::mem::take(&mut round.state_changed).then(|| self.current_state());
+        (state.is_some() || !notices.is_empty()).then_some(Output::Publish { state, notices })
     }
 
     // Snapshots.

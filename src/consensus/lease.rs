@@ -301,7 +301,7 @@ impl Replica for LeaseReplica {
         all.into_iter().flatten().min()
     }
 
-    fn root(&self) -> Arc<State> {
+    fn state(&self) -> Arc<State> {
         self.applier.current_state()
     }
 

@@ -194,7 +194,7 @@ impl Replica for MemoryReplica {
         all.into_iter().flatten().min().filter(|_| !self.failed)
     }
 
-    fn root(&self) -> Arc<State> {
+    fn state(&self) -> Arc<State> {
         self.applier.current_state()
     }
 

@@ -35,7 +35,7 @@ pub trait Replica {
     /// Returns the time at which [`Input::Timeout`] is next needed.
     fn poll_timeout(&self) -> Option<Instant>;
     /// Returns the current state. Available even before the first [`Output::Publish`].
-    fn root(&self) -> Arc<State>;
+    fn state(&self) -> Arc<State>;
     /// Returns the leadership that was last reported.
     fn leadership(&self) -> &Leadership;
 }
@@ -134,7 +134,7 @@ pub enum Output {
     /// Publish the state, then deliver the notices. The order matters: no reader may wake before it can see the change.
     Publish {
         /// The new state, if entries were applied.
-        root: Option<Arc<State>>,
+        state: Option<Arc<State>>,
         /// Notices for the server.
         notices: Vec<Notice>,
     },

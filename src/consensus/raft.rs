@@ -470,7 +470,7 @@ impl Replica for RaftReplica {
         self.next_deadline()
     }
 
-    fn root(&self) -> Arc<State> {
+    fn state(&self) -> Arc<State> {
         self.applier.current_state()
     }
 

@@ -171,9 +171,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates a server that reads the current replicated state from `root`.
-    pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
-        let state = root.load_full();
+    /// Creates a server that reads the current replicated state from `state`.
+    pub fn new(settings: Settings, current_state: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
+        let state = current_state.load_full();
         let (index, index_offset) = (state.index().0, state.index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = state.events_index().0;
@@ -211,13 +211,13 @@ impl Server {
             trusted: settings.http_origins.clone(),
             open_domain: settings.open_domain(),
         };
-        let keys = KeyManager::new(&root.load());
-        let peers = Peers::new(&settings, &root.load(), now, wall);
-        let skipped_indexes = Arc::clone(root.load().skipped_indexes());
+        let keys = KeyManager::new(&state);
+        let peers = Peers::new(&settings, &state, now, wall);
+        let skipped_indexes = Arc::clone(state.skipped_indexes());
         let mut http = HttpState::new(&settings.region, visitors, settings.ui, agent);
         http.info.consul_token.0.clone_from(&settings.consul_token.0);
         Server {
-            current_state: root,
+            current_state,
             ctx: Ctx { skipped_indexes, ..calls::handlers::initial_ctx(&settings, wall) },
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),

@@ -6,7 +6,7 @@ use crate::base::rng::Rng;
 
 use super::agents::faults::MachineFault;
 use super::context::{Event, Nemesis};
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::mutants::fault::Mutant;
 use super::nemesis::ClusterNemesis;
 use super::network::{Party, Side};
@@ -41,7 +41,7 @@ impl Options {
 
     /// Returns these options with a mutant of the rules of time, and with the scenario that exposes it.
     #[must_use]
-    pub fn planted_on_a_bad_day(self, mutant: Mutant) -> Options {
+    pub fn with_mutant_on_a_bad_day(self, mutant: Mutant) -> Options {
         let scenario = match mutant {
             Mutant::LongHold => Scenario::Silence,
             Mutant::WaitOutDrain => Scenario::Stops,
@@ -54,30 +54,30 @@ impl Options {
 impl World {
     /// Drops all packets of an agent, or else of the relay or a follower.
     pub(super) fn silence(&mut self, follower: HostNumber) {
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         cx.record_fault(LASTS);
         if cx.options.agents > 0 {
             let until = (cx.now + LASTS).min(cx.options.quiet_at());
             cx.queue.push(until, Event::Machine(CLIENTS_MACHINE, MachineFault::CutOff(false)));
             return self.machine_fault(CLIENTS_MACHINE, MachineFault::CutOff(true));
         }
-        cx.part("partitions", &[if cx.options.relays > 0 { cx.sites.len() - 1 } else { follower }]);
+        cx.part("partitions", &[if cx.options.relays > 0 { cx.hosts.len() - 1 } else { follower }]);
         cx.after(LASTS, Event::Cluster(ClusterNemesis::Mend));
     }
 
     /// Drops the large packets between a follower and the other servers.
     pub(super) fn drop_large_packets(&mut self, follower: HostNumber) {
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         cx.inject("large packets dropped");
         cx.record_fault(LASTS);
         for other in (0..cx.options.servers + cx.options.spares).filter(|other| *other != follower) {
-            let (one, other) = (Party::Site(follower), Party::Site(other));
+            let (one, other) = (Party::Host(follower), Party::Host(other));
             cx.network.narrow.extend([(one, other), (other, one)]);
         }
         // Most entries are small, so the first large packets are made up. The entries that pile up make the next ones.
         for id in cx.network.ids() {
             let path = cx.network.link(id).filter(|link| link.to == follower).map(|link| link.from);
-            if path.is_some_and(|from| cx.network.narrow.contains(&(from, Party::Site(follower)))) {
+            if path.is_some_and(|from| cx.network.narrow.contains(&(from, Party::Host(follower)))) {
                 cx.hold(id, Side::Server, HeldSegment::Bytes(Vec::new()));
             }
         }
@@ -86,18 +86,18 @@ impl World {
 
     /// Makes the next sync of a follower hang.
     pub(super) fn hang_disk(&mut self, follower: HostNumber) {
-        self.ground.record_fault(LASTS);
+        self.cx.record_fault(LASTS);
         self.nemesis(follower, Nemesis::SlowDisk(LASTS));
-        let usual = Nemesis::SlowDisk(self.ground.options.sync_time);
-        self.ground.after(Duration::from_secs(2), Event::Nemesis(follower, usual));
+        let usual = Nemesis::SlowDisk(self.cx.options.sync_time);
+        self.cx.after(Duration::from_secs(2), Event::Nemesis(follower, usual));
     }
 
     /// Stops one of the servers or, more often if there is one, the agent or relay that has clients.
     pub(super) fn stop_one(&mut self, leader: HostNumber, follower: HostNumber) {
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         match cx.rng.below(4) {
             0 | 1 if cx.options.agents > 0 => self.machine_fault(CLIENTS_MACHINE, MachineFault::Restart),
-            0 | 1 if cx.options.relays > 0 => self.nemesis(self.ground.sites.len() - 1, Nemesis::Terminate),
+            0 | 1 if cx.options.relays > 0 => self.nemesis(self.cx.hosts.len() - 1, Nemesis::Terminate),
             0 | 2 => self.nemesis(leader, Nemesis::Terminate),
             _ => self.nemesis(follower, Nemesis::Terminate),
         }

@@ -18,7 +18,7 @@ use super::clients::sessions::ClientSession;
 use super::database::{Database, Step};
 use super::history::History;
 use super::host::background::BackgroundOp;
-use super::host::site::{Host, HostNumber};
+use super::host::machine::{Host, HostNumber};
 use super::invariants::Invariants;
 use super::mutants::fault::Mutant;
 use super::nemesis::ClusterNemesis;
@@ -41,11 +41,11 @@ pub enum Event {
     /// An event inside the process with this number.
     Process(usize, ProcessEvent),
     /// A client's lane takes its next action: client and lane.
-    Lane(usize, usize),
+    Channel(usize, usize),
     /// The timer of a client's connection fires.
     ClientTimer(usize),
     /// An operation reaches its deadline: client and operation.
-    Patience(usize, usize),
+    Timeout(usize, usize),
     /// A client answers a call from the server: client, connection number, stream and reply bytes.
     Answer(usize, u64, u32, Vec<u8>),
     /// A fault is injected into one server.
@@ -89,7 +89,7 @@ pub enum ProcessEvent {
     /// Proposals reach the consensus thread.
     Commands(Instant, Vec<Proposal>),
     /// Inputs reach the replica, ahead of any waiting proposal.
-    Lane(Vec<consensus::Input>),
+    Channel(Vec<consensus::Input>),
     /// A background operation completes.
     Done(BackgroundOp),
     /// A dial reaches its deadline.
@@ -97,7 +97,7 @@ pub enum ProcessEvent {
     /// Proposals that wait for space in the channel are retried or given up.
     RetryProposals,
     /// A state is published late (a mutant).
-    LateRoot,
+    LateState,
     /// A sync completes.
     Synced,
     /// The process reads its free disk space: periodically (`true`), or after a write.
@@ -119,7 +119,7 @@ pub enum ProcessEvent {
     /// A lingering close reaches its deadline.
     Parting(LinkId, Side),
     /// The process samples its own statistics.
-    Facts,
+    Info,
     /// The result of an agent's output reaches the loop.
     Node(NodeInput),
     /// The process reloads the configuration of its agent.
@@ -191,11 +191,11 @@ pub struct SimContext {
     /// The database that holds the log and the lease, if the engine uses one.
     pub database: Database,
     /// The hosts of the servers and relays.
-    pub sites: Vec<Host>,
+    pub hosts: Vec<Host>,
     /// The recorded requests and replies.
     pub history: History,
     /// The oracle: every entry that any server has applied.
-    pub truth: Oracle,
+    pub oracle: Oracle,
     /// State of the invariants checked during the run.
     pub watch: Invariants,
     /// Number of injected faults, by kind.
@@ -262,9 +262,9 @@ impl SimContext {
             trace: Trace::default(),
             network: Network::default(),
             database: Database::default(),
-            sites: hosts,
+            hosts,
             history,
-            truth: Oracle::default(),
+            oracle: Oracle::default(),
             watch: Invariants::default(),
             injected: BTreeMap::new(),
             log: VecDeque::new(),
@@ -279,18 +279,18 @@ impl SimContext {
 
     /// Returns the process that a call to this host reaches, or `usize::MAX` for a relay, behind which any server may
     /// answer.
-    pub(crate) fn life_at(&self, host: HostNumber) -> usize {
-        if self.options.is_relay(host) { usize::MAX } else { self.history.current_life(host) }
+    pub(crate) fn incarnation_at(&self, host: HostNumber) -> usize {
+        if self.options.is_relay(host) { usize::MAX } else { self.history.current_incarnation(host) }
     }
 
     /// Returns the number that the IDs of a host's server derive from.
     pub(super) fn identity(&self, host: HostNumber) -> usize {
-        self.sites.get(host).and_then(|host| host.identity).unwrap_or(host)
+        self.hosts.get(host).and_then(|host| host.identity).unwrap_or(host)
     }
 
     /// Reads a host's wall clock.
     pub(crate) fn wall(&self, host: HostNumber) -> WallTime {
-        let offset = self.sites.get(host).map_or(0, |host| host.calendar_offset);
+        let offset = self.hosts.get(host).map_or(0, |host| host.calendar_offset);
         WallTime::from_unix_nanos(self.true_wall().unix_nanos().saturating_add(offset))
     }
 
@@ -302,17 +302,17 @@ impl SimContext {
 
     /// Reads a host's monotonic clock.
     pub fn clock(&self, host: HostNumber) -> Instant {
-        self.sites.get(host).map_or(self.now, |host| host.clock.read(self.now))
+        self.hosts.get(host).map_or(self.now, |host| host.clock.read(self.now))
     }
 
     /// Returns the virtual time at which a host's monotonic clock reads `shown`.
     pub(crate) fn when(&self, host: HostNumber, shown: Instant) -> Instant {
-        self.sites.get(host).map_or(shown, |host| host.clock.when(shown))
+        self.hosts.get(host).map_or(shown, |host| host.clock.when(shown))
     }
 
     /// Returns a host.
-    pub(crate) fn site(&mut self, host: HostNumber) -> &mut Host {
-        &mut self.sites[host]
+    pub(crate) fn host(&mut self, host: HostNumber) -> &mut Host {
+        &mut self.hosts[host]
     }
 
     /// Counts an injected fault.
@@ -355,7 +355,7 @@ impl SimContext {
 
     /// Picks the number of bytes of a host's log that survive a power cut.
     pub(crate) fn torn_at(&mut self, host: HostNumber) -> usize {
-        let disk = &self.site(host).disk;
+        let disk = &self.host(host).disk;
         let (synced, len) = (disk.synced(), disk.len());
         synced + self.rng.below((len - synced) as u64 + 1) as usize
     }
@@ -374,6 +374,6 @@ impl SimContext {
     pub(crate) fn wrong(&mut self, text: String) {
         let text = format!("t={} {text}", self.now);
         self.note(&text);
-        self.history.wrongs.push(text);
+        self.history.violations.push(text);
     }
 }

@@ -19,7 +19,7 @@ use crate::state::snapshot;
 
 use self::losses::Losses;
 use super::context::{Event, ProcessEvent, SimContext};
-use super::host::site::{HostNumber, address, replica_id};
+use super::host::machine::{HostNumber, address, replica_id};
 use super::mutants::fault::Mutant;
 
 /// Entries that are read at once.
@@ -29,9 +29,9 @@ const PAGE: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requester {
     /// Number of the process.
-    pub(crate) life: usize,
+    pub(crate) incarnation: usize,
     /// The host that the process runs on.
-    pub(crate) site: HostNumber,
+    pub(crate) host: HostNumber,
 }
 
 /// An event in the database.
@@ -90,11 +90,11 @@ pub struct Database {
 impl SimContext {
     /// Sends a replica's lease or read request to the database.
     pub(super) fn ask_database(&mut self, requester: Requester, what: LeaseOutput) {
-        if self.remember(requester.site, what) {
+        if self.remember(requester.host, what) {
             return;
         }
-        self.trace.step("database", &[requester.life as u64]);
-        let shown = self.clock(requester.site);
+        self.trace.step("database", &[requester.incarnation as u64]);
+        let shown = self.clock(requester.host);
         let wait = self.way();
         self.after(wait, Event::Database(Step::Lease(requester, what, shown, None)));
     }
@@ -128,10 +128,10 @@ impl SimContext {
     }
 
     fn answer_all(&mut self, to: Requester, answers: Vec<Input>, lost: Input) {
-        let is_lost = self.is_cut(to.site) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
+        let is_lost = self.is_cut(to.host) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
         let (inputs, wait) =
             if is_lost { (vec![lost], self.options.lease.duration / 2) } else { (answers, self.way()) };
-        self.after(wait, Event::Process(to.life, ProcessEvent::Lane(inputs)));
+        self.after(wait, Event::Process(to.incarnation, ProcessEvent::Channel(inputs)));
     }
 
     /// Handles an event in the database.
@@ -140,7 +140,7 @@ impl SimContext {
             Step::Lease(requester, what, shown, came) => {
                 // The time of a transaction is that of its beginning, however long it waits for a lock.
                 let came = came.unwrap_or(self.now);
-                if self.is_cut(requester.site) {
+                if self.is_cut(requester.host) {
                     return self.answer(requester, lost(what), lost(what));
                 }
                 let takes = !matches!(what, LeaseOutput::Read { .. });
@@ -178,7 +178,7 @@ impl SimContext {
         // Mutants: use the server's wall clock, or take over a lease before it expires.
         let mut time = came;
         if self.fault(Mutant::OwnClock, 100) {
-            let offset = self.sites.get(requester.site).map_or(0, |host| host.calendar_offset).max(0).unsigned_abs();
+            let offset = self.hosts.get(requester.host).map_or(0, |host| host.calendar_offset).max(0).unsigned_abs();
             time += Duration::from_nanos(offset);
         }
         let early = if self.fault(Mutant::EarlyTakeover, 100) { self.options.lease.duration } else { Duration::ZERO };
@@ -197,7 +197,7 @@ impl SimContext {
             }
             Some(row) => {
                 let is_over = row.expires_at < time + early;
-                let waits = row.heir.is_some_and(|heir| heir != requester.site) && time < row.expires_at + grace;
+                let waits = row.heir.is_some_and(|heir| heir != requester.host) && time < row.expires_at + grace;
                 if takes && (row.holder == requester || is_over && !waits) {
                     if row.holder != requester || is_over {
                         row.epoch = row.epoch.max(last_epoch) + 1;
@@ -205,7 +205,7 @@ impl SimContext {
                     (row.holder, row.expires_at, row.heir) = (requester, expires_at, None);
                     Claim::Held(Term(row.epoch))
                 } else {
-                    let host = row.holder.site;
+                    let host = row.holder.host;
                     let (epoch, replica) = (Term(row.epoch), replica_id(host));
                     let (is_valid, expiry) = (row.expires_at >= time, row.expires_at.as_nanos());
                     Claim::Others { epoch, replica, address: address(host), is_valid, expiry }
@@ -220,7 +220,7 @@ impl SimContext {
     }
 
     fn release_lease(&mut self, requester: Requester, heir: Option<u64>) -> LeaseInput {
-        let heir = (0..self.sites.len()).find(|host| heir == Some(replica_id(*host).0));
+        let heir = (0..self.hosts.len()).find(|host| heir == Some(replica_id(*host).0));
         let now = self.now;
         if let Some(row) = self.database.row.as_mut().filter(|row| row.holder == requester && row.expires_at > now) {
             (row.expires_at, row.heir) = (now, heir);
@@ -254,7 +254,7 @@ impl SimContext {
             ticket: append.ticket,
             error: AppendError::Unknown("no answer".to_owned()),
         };
-        if self.is_cut(requester.site) {
+        if self.is_cut(requester.host) {
             return self.answer(requester, lost(&append), lost(&append));
         }
         let first = append.entries.first().map_or(0, |entry| entry.index.0);
@@ -289,9 +289,10 @@ impl SimContext {
 
     fn commit(&mut self, number: u64) {
         let Some(Open { requester, append, .. }) = self.database.open.remove(&number) else { return };
-        let lives = self.sites.get(requester.site).is_some_and(|host| host.life == Some(requester.life));
+        let incarnations =
+            self.hosts.get(requester.host).is_some_and(|host| host.incarnation == Some(requester.incarnation));
         // A dead server's transaction may be rolled back.
-        if lives || self.rng.chance(1, 2) {
+        if incarnations || self.rng.chance(1, 2) {
             for entry in &append.entries {
                 self.put_entry(entry);
             }
@@ -326,12 +327,12 @@ impl SimContext {
 
     /// Notifies the other servers of new entries or a released lease. Notifications may be lost.
     fn notify_followers(&mut self, by: Requester, is_free: bool) {
-        let lives: Vec<usize> = self.sites.iter().filter_map(|host| host.life).collect();
-        for life in lives.into_iter().filter(|life| *life != by.life) {
+        let incarnations: Vec<usize> = self.hosts.iter().filter_map(|host| host.incarnation).collect();
+        for incarnation in incarnations.into_iter().filter(|incarnation| *incarnation != by.incarnation) {
             if !self.rng.chance(1, 5) {
                 let wait = self.way();
                 let news = Input::Lease(LeaseInput::News { is_free });
-                self.after(wait, Event::Process(life, ProcessEvent::Lane(vec![news])));
+                self.after(wait, Event::Process(incarnation, ProcessEvent::Channel(vec![news])));
             }
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::base::metric::{Id, Value};
 use crate::state::session::Session;
 
+use super::host::machine::HostNumber;
 use super::host::process::Process;
-use super::host::site::HostNumber;
 use super::world::World;
 
 /// Number and length of the periods in which a write under way must end, with the snapshot that it may cause.
@@ -34,7 +34,7 @@ const OF_CLIENTS: [(Id, &str); 13] = [
 impl World {
     /// Runs the final checks on all remaining servers.
     pub(super) fn check_final_state(&mut self) {
-        let several = self.ground.options.servers > 1;
+        let several = self.cx.options.servers > 1;
         let mut left = self.check_servers(several);
         // Servers keep their own sessions alive, and such a write may be under way at this moment.
         for _ in 0..SETTLING.0 {
@@ -48,22 +48,22 @@ impl World {
         self.check_memory(&mut left);
         self.check_keys(&mut left);
         self.check_logins(&mut left);
-        super::watch_checks::check(&mut self.ground);
-        if several && self.ground.watch.leader().is_none() {
+        super::watch_checks::check(&mut self.cx);
+        if several && self.cx.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }
-        if self.ground.options.operations {
+        if self.cx.options.operations {
             left.extend(self.unsettled());
         }
         for text in left {
-            self.ground.wrong(text);
+            self.cx.wrong(text);
         }
     }
 
     fn check_servers(&mut self, several: bool) -> Vec<String> {
         let mut left = Vec::new();
-        for host in 0..self.ground.sites.len() {
-            if !self.ground.site(host).gone {
+        for host in 0..self.cx.hosts.len() {
+            if !self.cx.host(host).gone {
                 self.check_server(host, several, &mut left);
             }
         }
@@ -71,12 +71,12 @@ impl World {
     }
 
     fn check_server(&mut self, host: HostNumber, several: bool, left: &mut Vec<String>) {
-        let oracle = self.ground.truth.last();
-        let last = if several { oracle } else { self.ground.site(host).log.last() };
-        let options = &self.ground.options;
+        let oracle = self.cx.oracle.last();
+        let last = if several { oracle } else { self.cx.host(host).log.last() };
+        let options = &self.cx.options;
         let relays: Vec<String> =
             (0..options.machines()).filter(|host| options.is_relay(*host)).map(|host| options.name(host)).collect();
-        let (open, is_relay) = (self.ground.network.open_at_server(), self.ground.options.is_relay(host));
+        let (open, is_relay) = (self.cx.network.open_at_server(), self.cx.options.is_relay(host));
         let is_full = options.has_full_memory && !is_relay;
         let Some(process) = self.process_mut(host) else {
             left.push(format!("server {host} does not run at the end"));
@@ -108,7 +108,7 @@ impl World {
         if !process.is_disk_idle() {
             text("at rest the disk is busy".to_owned());
         }
-        let (state, published) = (process.replica_root(), process.published_root());
+        let (state, published) = (process.replica_state(), process.published_state());
         if state.index().0 != last || oracle != last {
             text(format!("the state is at {}, the log at {last}, applied was {oracle}", state.index()));
         }
@@ -119,7 +119,7 @@ impl World {
         if sessions > 0 {
             text(format!("at rest there are {sessions} sessions of clients"));
         }
-        let replayed = self.ground.truth.replay_to(state.index().0);
+        let replayed = self.cx.oracle.replay_to(state.index().0);
         if state.digest() != replayed.digest() || published.digest() != replayed.digest() {
             text("the state is not what a replay of the log gives".to_owned());
         }

@@ -13,8 +13,8 @@ use crate::server::io::{ClusterSecrets, Input, Listener, ServerOrder, Settings};
 use crate::wire::raft::KeyFile;
 
 use super::context::{Event, Nemesis, SimContext};
+use super::host::machine::{HostNumber, address, host_of, replica_id};
 use super::host::process::Process;
-use super::host::site::{HostNumber, address, replica_id, site_of};
 use super::nemesis::ClusterNemesis;
 use super::operations::{Operation, step};
 use super::options::Options;
@@ -22,7 +22,7 @@ use super::scenarios::Scenario;
 use super::world::World;
 
 /// Time in which the initial servers start and find each other.
-const FOUNDING: Duration = Duration::from_secs(3);
+const BOOTSTRAP: Duration = Duration::from_secs(3);
 /// Time for which a late server stays down after a replacement, which is long enough for health to report it.
 const LATENESS: Duration = Duration::from_secs(10);
 /// The key that admits servers with [`Admit::File`].
@@ -104,25 +104,25 @@ impl Options {
 pub(super) fn plan(cx: &mut SimContext) {
     let Some(forming) = cx.options.forming else { return };
     for _ in 0..forming.early_faults {
-        let (at, host) = (Instant::ZERO + cx.rng.jitter(FOUNDING), cx.rng.below(cx.options.servers as u64) as usize);
+        let (at, host) = (Instant::ZERO + cx.rng.jitter(BOOTSTRAP), cx.rng.below(cx.options.servers as u64) as usize);
         let fault = match cx.rng.below(3) {
             0 => Event::Nemesis(host, Nemesis::Kill),
             1 => Event::Nemesis(host, Nemesis::CutPower),
             _ => {
-                cx.queue.push(at + cx.rng.jitter(FOUNDING), Event::Cluster(ClusterNemesis::Mend));
+                cx.queue.push(at + cx.rng.jitter(BOOTSTRAP), Event::Cluster(ClusterNemesis::Mend));
                 Event::Cluster(ClusterNemesis::Part(vec![host]))
             }
         };
         cx.queue.push(at, fault);
     }
     for _ in 0..forming.replacements {
-        let wait = FOUNDING + cx.rng.jitter(cx.options.busy.saturating_sub(FOUNDING + LATENESS));
+        let wait = BOOTSTRAP + cx.rng.jitter(cx.options.busy.saturating_sub(BOOTSTRAP + LATENESS));
         cx.queue.push(Instant::ZERO + wait, step(Operation::ReplaceAll));
     }
     for _ in 0..forming.departures {
-        let at = Instant::ZERO + FOUNDING + cx.rng.jitter(cx.options.busy.saturating_sub(FOUNDING + LATENESS));
+        let at = Instant::ZERO + BOOTSTRAP + cx.rng.jitter(cx.options.busy.saturating_sub(BOOTSTRAP + LATENESS));
         let (is_everybody, spread) = (cx.rng.chance(1, 2), Duration::from_millis(1 << cx.rng.below(12)));
-        for host in 0..cx.sites.len() {
+        for host in 0..cx.hosts.len() {
             if is_everybody || cx.rng.chance(1, 2) {
                 cx.queue.push(at + cx.rng.jitter(spread), step(Operation::Leave(host)));
             }
@@ -133,13 +133,13 @@ pub(super) fn plan(cx: &mut SimContext) {
 impl SimContext {
     /// Returns the number that a host's present address derives from.
     pub(super) fn address_number(&self, host: HostNumber) -> usize {
-        self.sites.get(host).and_then(|host| host.address_number).unwrap_or(host)
+        self.hosts.get(host).and_then(|host| host.address_number).unwrap_or(host)
     }
 
     /// Returns the host that a name or an address leads to now.
     pub(super) fn resolve(&self, to: &str) -> Option<HostNumber> {
-        let mut hosts = 0..self.sites.len();
-        match site_of(to) {
+        let mut hosts = 0..self.hosts.len();
+        match host_of(to) {
             Some(number) => hosts.find(|host| self.address_number(*host) == number),
             None => hosts.find(|host| self.options.host_name(*host) == to),
         }
@@ -167,7 +167,7 @@ impl SimContext {
                 has_consul_membership: departures > 0,
                 ..LikeConsul::default()
             },
-            belonging: ClusterSecrets { given, ..settings.belonging.clone() },
+            cluster_secrets: ClusterSecrets { given, ..settings.cluster_secrets.clone() },
             advertise_http: advertise_rpc.replace(":4647", ":4646"),
             advertise_rpc,
             ..settings
@@ -189,41 +189,41 @@ impl SimContext {
 impl World {
     /// Ends all servers at once. Each restarts at a new address, at another's former one, or by chance at its own.
     pub(super) fn replace_all(&mut self) {
-        let hosts = self.ground.sites.len();
-        self.ground.injected_long("replacements of all servers");
-        let mut free: Vec<usize> = (0..hosts * (1 + self.ground.rng.below(2) as usize)).collect();
+        let hosts = self.cx.hosts.len();
+        self.cx.injected_long("replacements of all servers");
+        let mut free: Vec<usize> = (0..hosts * (1 + self.cx.rng.below(2) as usize)).collect();
         for host in 0..hosts {
             self.die(host);
-            let number = free.swap_remove(self.ground.rng.below(free.len() as u64) as usize);
-            self.ground.site(host).address_number = Some(number);
-            self.ground.note(&format!("server {host} moves to {}", address(number)));
+            let number = free.swap_remove(self.cx.rng.below(free.len() as u64) as usize);
+            self.cx.host(host).address_number = Some(number);
+            self.cx.note(&format!("server {host} moves to {}", address(number)));
         }
-        if let Some(hub) = self.ground.options.forming.filter(|it| it.is_hub_late).and_then(|it| it.hub()) {
-            self.ground.site(hub).gone = true;
-            self.ground.record_fault(LATENESS);
-            self.ground.after(LATENESS, step(Operation::CheckMissing(hub)));
-            self.ground.after(LATENESS, step(Operation::Resume(hub)));
+        if let Some(hub) = self.cx.options.forming.filter(|it| it.is_hub_late).and_then(|it| it.hub()) {
+            self.cx.host(hub).gone = true;
+            self.cx.record_fault(LATENESS);
+            self.cx.after(LATENESS, step(Operation::CheckMissing(hub)));
+            self.cx.after(LATENESS, step(Operation::Resume(hub)));
         }
     }
 
     /// Has a server give up its vote, and stops it at some time within the limit of that.
     pub(super) fn leave(&mut self, host: HostNumber) {
-        if self.ground.quiet || self.process(host).is_none() {
+        if self.cx.quiet || self.process(host).is_none() {
             return;
         }
-        self.ground.injected_long("departures");
+        self.cx.injected_long("departures");
         self.feed(host, Input::Order(ServerOrder::Leave));
-        let wait = self.ground.rng.jitter(Duration::from_secs(4));
-        self.ground.after(wait, Event::Nemesis(host, Nemesis::Terminate));
+        let wait = self.cx.rng.jitter(Duration::from_secs(4));
+        self.cx.after(wait, Event::Nemesis(host, Nemesis::Terminate));
     }
 
     /// Checks that each server that reports `no_leader` names the missing server to which its `join` leads.
     pub(super) fn check_missing(&mut self, hub: HostNumber) {
-        if !self.ground.site(hub).gone {
+        if !self.cx.host(hub).gone {
             return;
         }
-        let wanted = format!("no answer from: {}", self.ground.options.host_name(hub));
-        for host in 0..self.ground.sites.len() {
+        let wanted = format!("no answer from: {}", self.cx.options.host_name(hub));
+        for host in 0..self.cx.hosts.len() {
             let (cx, Some(process)) = self.with_process(host) else { continue };
             if process.paused_until > cx.now || !process.is_accepting() {
                 continue;
@@ -239,20 +239,20 @@ impl World {
 
     /// Checks that all servers that remain are members, and voters once the cluster is at rest.
     pub(super) fn check_formed(&mut self, is_at_rest: bool) {
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         if cx.options.forming.is_none() {
             return;
         }
         let Some(members) = cx.watch.leader().and_then(|leader| cx.watch.members(leader)).cloned() else {
             return cx.wrong("the cluster has not formed, or has not returned".to_owned());
         };
-        for host in 0..cx.sites.len() {
+        for host in 0..cx.hosts.len() {
             let replica = replica_id(host);
             let has_joined = members.voters.contains(&replica) || !is_at_rest && members.learners.contains(&replica);
-            if !has_joined && !cx.site(host).gone {
+            if !has_joined && !cx.host(host).gone {
                 cx.wrong(format!("server {host} has not joined: {members:?}"));
             }
-            if cx.site(host).secret.secret.0 == KEY {
+            if cx.host(host).secret.secret.0 == KEY {
                 cx.wrong(format!("server {host} keeps the key that admits servers as the cluster's secret"));
             }
         }

@@ -14,7 +14,7 @@ use super::clients::logins::LoginRequest;
 use super::clients::services::{ServiceReply, ServiceRequest};
 use super::clients::sessions::{SessionOp, Stamped};
 use super::clients::variables::{VarReply, VarRequest};
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::invariants::Reign;
 use super::samples::Sample;
 
@@ -123,7 +123,7 @@ pub enum Request {
     /// Operator.RaftRemovePeerByID.
     Remove {
         /// Host of the server to remove.
-        site: HostNumber,
+        host: HostNumber,
     },
     /// A request that changes the keyring.
     Key(KeyRequest),
@@ -290,9 +290,9 @@ pub struct Operation {
     /// Number of the client, or `usize::MAX` for the server's own writes.
     pub client: usize,
     /// Number of the server process that was running.
-    pub life: usize,
+    pub incarnation: usize,
     /// The request.
-    pub asked: Request,
+    pub request: Request,
     /// Time of the request.
     pub invoked: Instant,
     /// Time at which the operation ended; the end of the simulation if it never did.
@@ -320,7 +320,7 @@ pub(crate) struct Subscription {
     /// Number of the client.
     pub client: usize,
     /// Number of the server process that was running.
-    pub(crate) life: usize,
+    pub(crate) incarnation: usize,
     /// The node it was limited to.
     pub node: Option<NodeNumber>,
     /// Whether it was limited to the topic of services.
@@ -343,7 +343,7 @@ pub(crate) struct Subscription {
 #[derive(Clone, Debug, Default)]
 pub struct ProcessRecord {
     /// The host that the process ran on.
-    pub(crate) site: HostNumber,
+    pub(crate) host: HostNumber,
     /// Time at which the process started.
     pub(crate) started: Instant,
     /// Time at which the process reported that it was ready.
@@ -378,7 +378,7 @@ pub struct History {
     /// Event streams, in the order they were opened.
     pub(crate) subscriptions: Vec<Subscription>,
     /// Server processes, in the order they started.
-    pub lives: Vec<ProcessRecord>,
+    pub incarnations: Vec<ProcessRecord>,
     /// Leadership periods, in the order they began.
     pub reigns: Vec<Reign>,
     /// Intervals from each injected fault to the expected recovery. Empty with a single server.
@@ -396,25 +396,30 @@ pub struct History {
     /// Whether there are several servers.
     pub(crate) is_cluster: bool,
     /// Violations found during the run, such as bytes that no server should send.
-    pub wrongs: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 /// The client number under which the server's own writes are recorded.
 pub(crate) const SERVER: usize = usize::MAX;
 
 impl History {
-    /// Records the start of an operation sent to the process `life`.
-    pub(crate) fn ask(&mut self, client: usize, life: usize, now: Instant, request: Request) -> OperationId {
+    /// Records the start of an operation sent to the process `incarnation`.
+    pub(crate) fn ask(&mut self, client: usize, incarnation: usize, now: Instant, request: Request) -> OperationId {
         let outcome = Outcome::Pending;
         let returned = Instant::from_nanos(u64::MAX);
-        self.operations.push(Operation { client, life, asked: request, invoked: now, returned, outcome });
+        self.operations.push(Operation { client, incarnation, request, invoked: now, returned, outcome });
         self.operations.len() - 1
     }
 
     /// Returns the process on a host that a request sent now can reach: the running one, or else the next.
-    pub(crate) fn current_life(&self, host: HostNumber) -> usize {
-        let runs = |life: &&(usize, &ProcessRecord)| life.1.site == host && life.1.ended.is_none();
-        self.lives.iter().enumerate().rev().find(|life| runs(&life)).map_or(self.lives.len(), |(number, _)| number)
+    pub(crate) fn current_incarnation(&self, host: HostNumber) -> usize {
+        let runs = |incarnation: &&(usize, &ProcessRecord)| incarnation.1.host == host && incarnation.1.ended.is_none();
+        self.incarnations
+            .iter()
+            .enumerate()
+            .rev()
+            .find(|incarnation| runs(&incarnation))
+            .map_or(self.incarnations.len(), |(number, _)| number)
     }
 
     /// Records the outcome of an operation, unless it already has one.

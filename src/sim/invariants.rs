@@ -10,7 +10,7 @@ use crate::consensus::{Leadership, Membership, Notice};
 use crate::state::State;
 
 use super::context::SimContext;
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 
 /// The servers' states are compared at every index that is a multiple of this.
 const DIGEST_EVERY: u64 = 4;
@@ -19,7 +19,7 @@ const DIGEST_EVERY: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
     /// Number of the process.
-    pub(crate) life: usize,
+    pub(crate) incarnation: usize,
     /// The leader's term.
     pub(crate) term: u64,
     /// Time at which the leader became ready.
@@ -62,9 +62,9 @@ impl Invariants {
 
 impl SimContext {
     /// Checks a notice that a replica sends to its server.
-    pub(super) fn watch_notice(&mut self, host: HostNumber, life: usize, notice: &Notice) {
+    pub(super) fn watch_notice(&mut self, host: HostNumber, incarnation: usize, notice: &Notice) {
         match notice {
-            Notice::Leadership(known) => self.watch_leadership(host, life, known),
+            Notice::Leadership(known) => self.watch_leadership(host, incarnation, known),
             Notice::Members(members) => self.watch.beliefs.entry(host).or_default().members = members.clone(),
             Notice::Applied { index, .. } => self.witness(host, index.0),
             _ => {}
@@ -79,7 +79,7 @@ impl SimContext {
         }
     }
 
-    fn watch_leadership(&mut self, host: HostNumber, life: usize, known: &Leadership) {
+    fn watch_leadership(&mut self, host: HostNumber, incarnation: usize, known: &Leadership) {
         let now = self.now;
         self.watch.beliefs.entry(host).or_default().leadership = known.clone();
         if known.is_self {
@@ -88,28 +88,28 @@ impl SimContext {
                 self.wrong(format!("two leaders in the term {}: servers {first} and {host}", known.term));
             }
         }
-        self.end_reign(life, if known.is_self { Some(known.term.0) } else { None });
-        let reigns = self.history.reigns.iter().any(|one| one.life == life && one.to.is_none());
+        self.end_reign(incarnation, if known.is_self { Some(known.term.0) } else { None });
+        let reigns = self.history.reigns.iter().any(|one| one.incarnation == incarnation && one.to.is_none());
         if known.is_self && known.ready && !reigns {
-            let reign = Reign { life, term: known.term.0, from: now, to: None };
+            let reign = Reign { incarnation, term: known.term.0, from: now, to: None };
             self.note(&format!("server {host} leads: {reign:?}"));
             self.history.reigns.push(reign);
         }
         self.watch_leases(host);
     }
 
-    fn end_reign(&mut self, life: usize, but: Option<u64>) {
+    fn end_reign(&mut self, incarnation: usize, but: Option<u64>) {
         let now = self.now;
-        let reigns = self.history.reigns.iter_mut().filter(|one| one.life == life && one.to.is_none());
+        let reigns = self.history.reigns.iter_mut().filter(|one| one.incarnation == incarnation && one.to.is_none());
         for reign in reigns.filter(|one| Some(one.term) != but) {
             reign.to = Some(now);
         }
     }
 
     /// Discards the leadership view of a process that has ended.
-    pub(super) fn watch_end(&mut self, host: HostNumber, life: usize) {
+    pub(super) fn watch_end(&mut self, host: HostNumber, incarnation: usize) {
         self.watch.beliefs.remove(&host);
-        self.end_reign(life, None);
+        self.end_reign(incarnation, None);
     }
 
     fn holds_lease(&self, host: HostNumber) -> bool {
@@ -159,20 +159,20 @@ impl SimContext {
     fn witness(&mut self, host: HostNumber, index: u64) {
         let entry = match self.options.engine {
             Engine::Postgres => self.database.kept.get(&index).cloned(),
-            _ => self.site(host).log.get(index).cloned(),
+            _ => self.host(host).log.get(index).cloned(),
         };
         let Some(entry) = entry else {
-            self.site(host).unseen.insert(index);
+            self.host(host).unseen.insert(index);
             return;
         };
-        if let Err(why) = self.truth.witness(&entry) {
+        if let Err(why) = self.oracle.witness(&entry) {
             self.wrong(format!("server {host}: {why}"));
         }
     }
 
     /// Adds to the oracle the entries that were applied before their write was observed.
     pub(super) fn witness_written(&mut self, host: HostNumber) {
-        for index in std::mem::take(&mut self.site(host).unseen) {
+        for index in std::mem::take(&mut self.host(host).unseen) {
             self.witness(host, index);
         }
     }

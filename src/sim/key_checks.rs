@@ -10,21 +10,21 @@ use super::world::World;
 impl World {
     /// Adds a description of each violation to `left`.
     pub(super) fn check_keys(&mut self, left: &mut Vec<String>) {
-        let cx = &self.ground;
+        let cx = &self.cx;
         if !cx.options.rotations {
             return;
         }
-        let state = cx.truth.replay_to(cx.truth.last());
+        let state = cx.oracle.replay_to(cx.oracle.last());
         let keys = state.signing_keys();
         let position = |key_id: &str| keys.iter().position(|key| key.key_id == key_id);
         let versions = state.histories_from("", "").flat_map(|row| &row.versions).filter_map(|one| one.stored_items());
-        let items = state.vars_from("", "").filter_map(|var| var.sealed.as_ref()).chain(versions);
+        let items = state.vars_from("", "").filter_map(|var| var.encrypted.as_ref()).chain(versions);
         let used: BTreeSet<&str> = items.map(|items| &*items.key_id).collect();
-        let removed = |index| match cx.truth.entry(index)?.command {
+        let removed = |index| match cx.oracle.entry(index)?.command {
             Command::RootKeyDelete { key_id } => Some(key_id),
             _ => None,
         };
-        let removed: BTreeSet<String> = cx.truth.indexes().filter_map(removed).collect();
+        let removed: BTreeSet<String> = cx.oracle.indexes().filter_map(removed).collect();
         for key_id in &used {
             if position(key_id).is_none_or(|at| keys[at + 1..].iter().any(|later| later.rekey)) {
                 left.push(format!("re-encryption has not finished: variables are under the key {key_id}"));
@@ -32,7 +32,7 @@ impl World {
         }
         let kept = keys.iter().map(|key| key.key_id.as_str()).filter(|key_id| !removed.contains(*key_id));
         let needed: BTreeSet<&str> = kept.chain(used).collect();
-        let servers = cx.sites.iter().enumerate().filter(|(number, host)| !host.gone && !cx.options.is_relay(*number));
+        let servers = cx.hosts.iter().enumerate().filter(|(number, host)| !host.gone && !cx.options.is_relay(*number));
         for (number, host) in servers {
             for key_id in removed.iter().filter(|id| position(id).is_none() && host.signing_keys.contains_key(*id)) {
                 left.push(format!("server {number} still has the removed key {key_id}"));

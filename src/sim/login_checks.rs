@@ -11,16 +11,16 @@ use super::world::World;
 impl World {
     /// Adds a description of each violation to `left`.
     pub(super) fn check_logins(&mut self, left: &mut Vec<String>) {
-        let cx = &self.ground;
+        let cx = &self.cx;
         if !cx.options.has_logins {
             return;
         }
-        let state = cx.truth.replay_to(cx.truth.last());
+        let state = cx.oracle.replay_to(cx.oracle.last());
         let mut tokens: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for token in state.consul_acl().tokens().map(|token| &token.body).filter(|it| !it.auth_method.is_empty()) {
             tokens.entry(&token.subject).or_default().push(&token.accessor_id);
         }
-        let requests = cx.history.operations.iter().filter_map(|operation| match &operation.asked {
+        let requests = cx.history.operations.iter().filter_map(|operation| match &operation.request {
             Request::Login(request) => Some((request, &operation.outcome)),
             _ => None,
         });

@@ -11,10 +11,10 @@ use super::agents::registrants::Mode;
 use super::clients::keepers::write;
 use super::clients::kv::KvRequest;
 use super::clients::variables::{FIRST_LOCK, VarReply, VarRequest, VarWrite};
-use super::clients::workload::LaneAction;
+use super::clients::workload::ChannelAction;
 use super::context::SimContext;
 use super::history::{Operation, Outcome, Reply, Request};
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::options::Options;
 use super::world::World;
 
@@ -34,12 +34,12 @@ pub(crate) struct Hoarder {
 }
 
 impl Hoarder {
-    pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(super) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         self.attempts += 1;
         let enlarges = self.filled >= FIRST_LOCK && cx.rng.chance(1, 2);
         let padding_bytes = if enlarges { QUARTER_BYTES / 8 * 9 } else { QUARTER_BYTES - self.attempts * STEP_BYTES };
         let set = write(cx, VarOpKind::Set, self.filled.min(FIRST_LOCK - 1));
-        LaneAction::Ask(Request::Var(VarRequest::Apply(VarWrite { padding_bytes, ..set })))
+        ChannelAction::Ask(Request::Var(VarRequest::Apply(VarWrite { padding_bytes, ..set })))
     }
 
     /// Handles an outcome. Returns the delay before the next action.
@@ -83,22 +83,22 @@ impl Options {
 
 /// Returns the write of an operation that has exactly one.
 fn only_write(operation: &Operation) -> Option<&VarWrite> {
-    if let Request::Var(VarRequest::Apply(write)) = &operation.asked { Some(write) } else { None }
+    if let Request::Var(VarRequest::Apply(write)) = &operation.request { Some(write) } else { None }
 }
 
 /// Whether an operation writes keys without a session, which may add data and has no reserve.
 fn is_plain_key_write(operation: &Operation) -> bool {
-    matches!(&operation.asked, Request::Kv(KvRequest::Write(ops)) if ops.iter().all(|op| !op.verb.takes_session()))
+    matches!(&operation.request, Request::Kv(KvRequest::Write(ops)) if ops.iter().all(|op| !op.verb.takes_session()))
 }
 
 impl World {
     /// Checks that large growth was refused and nothing else, and that the larger server has joined.
     pub(super) fn check_memory(&mut self, violations: &mut Vec<String>) {
-        if !self.ground.options.has_full_memory {
+        if !self.cx.options.has_full_memory {
             return;
         }
         let (mut refusals, mut locks, mut full_at) = (0, 0, None);
-        for operation in &self.ground.history.operations {
+        for operation in &self.cx.history.operations {
             let enlarges = only_write(operation).is_some_and(|write| write.padding_bytes > QUARTER_BYTES);
             match &operation.outcome {
                 Outcome::Refused(text) if text.contains("writes are refused") && enlarges => {
@@ -115,14 +115,14 @@ impl World {
                 _ => {}
             }
         }
-        let options = &self.ground.options;
-        let spare = (options.spares > 0).then_some(options.servers).filter(|host| !self.ground.sites[*host].gone);
-        let members = self.ground.watch.leader().and_then(|leader| self.ground.watch.members(leader));
+        let options = &self.cx.options;
+        let spare = (options.spares > 0).then_some(options.servers).filter(|host| !self.cx.hosts[*host].gone);
+        let members = self.cx.watch.leader().and_then(|leader| self.cx.watch.members(leader));
         let has_joined = spare.map(|host| members.is_some_and(|it| it.voters.contains(&options.replica_id(host))));
         if has_joined == Some(false) {
             violations.push(format!("the larger server has not joined: {members:?}"));
         }
-        let registrants = self.ground.history.machines.all.iter().flat_map(|machine| &machine.registrants);
+        let registrants = self.cx.history.machines.all.iter().flat_map(|machine| &machine.registrants);
         let changes = registrants.flat_map(|one| one.phases.iter().zip(one.phases.iter().skip(1)));
         let returns =
             changes.filter(|((_, old), (at, _))| *old == Mode::Left && full_at.is_some_and(|full| full < *at));
@@ -132,6 +132,6 @@ impl World {
             ("locks taken with a full memory", locks),
             ("larger servers that joined", u64::from(has_joined == Some(true))),
         ];
-        self.ground.injected.extend(counts);
+        self.cx.injected.extend(counts);
     }
 }

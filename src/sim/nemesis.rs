@@ -10,7 +10,7 @@ use super::context::{Event, Nemesis, SimContext};
 use super::database::Step;
 use super::forming;
 use super::history::Request;
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::mutants::fault::Mutant;
 use super::network::Party;
 use super::operations::{self, Operation};
@@ -215,12 +215,12 @@ impl SimContext {
     }
 
     pub(super) fn set_calendar(&mut self, host: HostNumber, nanos: i64) {
-        self.site(host).calendar_offset = nanos;
+        self.host(host).calendar_offset = nanos;
         self.history.calendars.push((host, self.now, nanos));
     }
 
     fn all_hosts(&self) -> std::ops::Range<HostNumber> {
-        0..self.sites.len()
+        0..self.hosts.len()
     }
 
     /// Counts a fault and records it with the maximum duration.
@@ -233,8 +233,8 @@ impl SimContext {
         self.injected_long(kind);
         for one in self.all_hosts().filter(|one| some.contains(one)) {
             for other in self.all_hosts().filter(|other| !some.contains(other)) {
-                self.network.cut(Party::Site(one), Party::Site(other));
-                self.network.cut(Party::Site(other), Party::Site(one));
+                self.network.cut(Party::Host(one), Party::Host(other));
+                self.network.cut(Party::Host(other), Party::Host(one));
             }
         }
     }
@@ -243,62 +243,62 @@ impl SimContext {
 impl World {
     /// Applies a fault or phase change to one server.
     pub(super) fn nemesis(&mut self, host: HostNumber, nemesis: Nemesis) {
-        self.ground.note(&format!("server {host}: {nemesis:?}"));
-        let now = self.ground.now;
+        self.cx.note(&format!("server {host}: {nemesis:?}"));
+        let now = self.cx.now;
         match nemesis {
             Nemesis::Start => self.start(host),
             Nemesis::CutPower => {
-                self.ground.inject("power cuts");
-                let offset = self.ground.torn_at(host);
+                self.cx.inject("power cuts");
+                let offset = self.cx.torn_at(host);
                 self.die(host);
                 // Corruption is detected and reported when the next process starts.
-                let _ = self.ground.site(host).disk.crash(offset);
+                let _ = self.cx.host(host).disk.crash(offset);
             }
             Nemesis::Kill => {
-                self.ground.inject("kills");
+                self.cx.inject("kills");
                 self.die(host);
             }
             Nemesis::Terminate => {
-                self.ground.inject("stops");
-                self.ground.record_fault(Duration::from_secs(15));
+                self.cx.inject("stops");
+                self.cx.record_fault(Duration::from_secs(15));
                 if let Some(process) = self.process_mut(host) {
-                    let life = process.life;
-                    if let Some(life) = self.ground.history.lives.get_mut(life) {
-                        life.stopping.get_or_insert(now);
+                    let incarnation = process.incarnation;
+                    if let Some(incarnation) = self.cx.history.incarnations.get_mut(incarnation) {
+                        incarnation.stopping.get_or_insert(now);
                     }
-                    if self.ground.options.fault == Some(Mutant::WaitOutDrain) {
-                        self.ground.faults_done += 1;
-                        return self.ground.after(DRAIN_TIMEOUT, Event::Nemesis(host, Nemesis::Kill));
+                    if self.cx.options.fault == Some(Mutant::WaitOutDrain) {
+                        self.cx.faults_done += 1;
+                        return self.cx.after(DRAIN_TIMEOUT, Event::Nemesis(host, Nemesis::Kill));
                     }
                     self.feed(host, Input::Stop);
                 }
             }
             Nemesis::Pause(time) => {
-                self.ground.inject("pauses");
-                self.ground.record_fault(time);
-                if self.ground.fault(Mutant::ClockStopsInPause, 100) {
-                    self.ground.site(host).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
+                self.cx.inject("pauses");
+                self.cx.record_fault(time);
+                if self.cx.fault(Mutant::ClockStopsInPause, 100) {
+                    self.cx.host(host).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
                 }
-                self.ground.history.pauses.push((host, now, now + time));
+                self.cx.history.pauses.push((host, now, now + time));
                 if let Some(process) = self.process_mut(host) {
                     // A shorter pause inside a longer one does not end it: input is read when both are over.
                     process.paused_until = process.paused_until.max(now + time);
                 }
             }
             Nemesis::SetCalendar(nanos) => {
-                self.ground.inject("calendars set");
-                self.ground.set_calendar(host, nanos);
+                self.cx.inject("calendars set");
+                self.cx.set_calendar(host, nanos);
             }
             Nemesis::FailDisk => {
-                self.ground.inject("disk errors");
-                self.ground.site(host).disk_fails = self.process(host).is_some();
+                self.cx.inject("disk errors");
+                self.cx.host(host).disk_fails = self.process(host).is_some();
             }
             Nemesis::SlowDisk(time) => {
-                if time != self.ground.options.sync_time {
-                    self.ground.inject("disk stalls");
-                    self.ground.record_fault(Duration::from_secs(8));
+                if time != self.cx.options.sync_time {
+                    self.cx.inject("disk stalls");
+                    self.cx.record_fault(Duration::from_secs(8));
                 }
-                self.ground.site(host).sync_time = time;
+                self.cx.host(host).sync_time = time;
             }
             Nemesis::Quiet => self.quiet(),
             Nemesis::HangUp => self.hang_up(),
@@ -310,67 +310,67 @@ impl World {
         if let ClusterNemesis::Operate(operation) = nemesis {
             return self.operate(operation);
         }
-        if self.ground.quiet && !matches!(nemesis, ClusterNemesis::Mend | ClusterNemesis::Remove(_)) {
+        if self.cx.quiet && !matches!(nemesis, ClusterNemesis::Mend | ClusterNemesis::Remove(_)) {
             return;
         }
-        self.ground.note(&format!("{nemesis:?}"));
-        let leader = self.ground.watch.leader();
+        self.cx.note(&format!("{nemesis:?}"));
+        let leader = self.cx.watch.leader();
         match nemesis {
             ClusterNemesis::ToLeader(host, what) => self.nemesis(leader.unwrap_or(host), what),
-            ClusterNemesis::Part(some) => self.ground.part("partitions", &some),
-            ClusterNemesis::PartLeader => self.ground.part("leaders cut off", &[leader.unwrap_or(0)]),
+            ClusterNemesis::Part(some) => self.cx.part("partitions", &some),
+            ClusterNemesis::PartLeader => self.cx.part("leaders cut off", &[leader.unwrap_or(0)]),
             ClusterNemesis::OneWay(from, to) => {
-                self.ground.injected_long("one-way cuts");
-                self.ground.network.cut(Party::Site(from), Party::Site(to));
+                self.cx.injected_long("one-way cuts");
+                self.cx.network.cut(Party::Host(from), Party::Host(to));
             }
             ClusterNemesis::Deaf(host, hears) => {
-                self.ground.injected_long("one-way cuts");
-                for other in self.ground.all_hosts().filter(|other| *other != host) {
+                self.cx.injected_long("one-way cuts");
+                for other in self.cx.all_hosts().filter(|other| *other != host) {
                     let (from, to) = if hears { (host, other) } else { (other, host) };
-                    self.ground.network.cut(Party::Site(from), Party::Site(to));
+                    self.cx.network.cut(Party::Host(from), Party::Host(to));
                 }
             }
             ClusterNemesis::CutClient(client, host) => {
-                self.ground.injected_long("clients cut off");
-                self.ground.network.cut(Party::Client(client), Party::Site(host));
-                self.ground.network.cut(Party::Site(host), Party::Client(client));
+                self.cx.injected_long("clients cut off");
+                self.cx.network.cut(Party::Client(client), Party::Host(host));
+                self.cx.network.cut(Party::Host(host), Party::Client(client));
             }
-            ClusterNemesis::Mend => self.ground.mend(|_, _| true),
+            ClusterNemesis::Mend => self.cx.mend(|_, _| true),
             ClusterNemesis::Slow(host, slow) => {
                 if slow.is_some() {
-                    self.ground.injected_long("slow links");
+                    self.cx.injected_long("slow links");
                 }
-                for other in self.ground.all_hosts() {
-                    self.ground.network.slow(Party::Site(host), Party::Site(other), slow);
-                    self.ground.network.slow(Party::Site(other), Party::Site(host), slow);
+                for other in self.cx.all_hosts() {
+                    self.cx.network.slow(Party::Host(host), Party::Host(other), slow);
+                    self.cx.network.slow(Party::Host(other), Party::Host(host), slow);
                 }
             }
             ClusterNemesis::Transfer => {
-                let to = any(&mut self.ground);
+                let to = any(&mut self.cx);
                 self.transfer(to);
             }
-            ClusterNemesis::Retire(host) if !self.ground.can_spare(host) => {}
+            ClusterNemesis::Retire(host) if !self.cx.can_spare(host) => {}
             ClusterNemesis::Retire(host) => {
                 // A server that has yet to join has no keys, and rightly does not take the lease.
-                let mut others = self.ground.sites.iter().enumerate().filter(|(other, _)| *other != host);
-                if self.ground.options.has_database() && others.all(|(_, other)| other.signing_keys.is_empty()) {
+                let mut others = self.cx.hosts.iter().enumerate().filter(|(other, _)| *other != host);
+                if self.cx.options.has_database() && others.all(|(_, other)| other.signing_keys.is_empty()) {
                     return;
                 }
-                self.ground.injected_long("members removed");
-                self.ground.site(host).gone = true;
+                self.cx.injected_long("members removed");
+                self.cx.host(host).gone = true;
                 self.die(host);
-                self.ground.after(Duration::from_secs(2), Event::Cluster(ClusterNemesis::Remove(host)));
+                self.cx.after(Duration::from_secs(2), Event::Cluster(ClusterNemesis::Remove(host)));
             }
             ClusterNemesis::Remove(host) => {
-                let alone = leader.filter(|_| self.ground.options.drill == Some(Scenario::ChangeAlone));
+                let alone = leader.filter(|_| self.cx.options.drill == Some(Scenario::ChangeAlone));
                 if let Some(leader) = alone {
                     self.leave_alone(leader);
                 }
-                self.administer(Request::Remove { site: host }, alone);
+                self.administer(Request::Remove { host }, alone);
             }
             ClusterNemesis::CutDatabase(host, time) => {
-                let host = leader.filter(|_| self.ground.rng.chance(2, 3)).unwrap_or(host);
-                self.ground.cut_database(host, time);
+                let host = leader.filter(|_| self.cx.rng.chance(2, 3)).unwrap_or(host);
+                self.cx.cut_database(host, time);
             }
             ClusterNemesis::Drill(scenario) => self.run_scenario(scenario, leader),
             ClusterNemesis::RestartAllBut(first, other) => self.restart_all_but(first, other),
@@ -381,24 +381,24 @@ impl World {
 
     /// Asks for a leadership transfer to this server.
     pub(super) fn transfer(&mut self, to: HostNumber) {
-        self.ground.inject("leadership transfers");
-        self.ground.record_fault(Duration::ZERO);
+        self.cx.inject("leadership transfers");
+        self.cx.record_fault(Duration::ZERO);
         self.administer(Request::Transfer { to }, None);
     }
 
     /// Starts the quiet phase: clients start no new operations, and disk, network and clock faults end.
     fn quiet(&mut self) {
-        self.ground.quiet = true;
-        let sync_time = self.ground.options.sync_time;
-        for host in &mut self.ground.sites {
+        self.cx.quiet = true;
+        let sync_time = self.cx.options.sync_time;
+        for host in &mut self.cx.hosts {
             host.disk_fails = false;
             host.sync_time = sync_time;
         }
-        self.ground.mend(|_, _| true);
-        for host in self.ground.all_hosts() {
-            self.ground.set_calendar(host, 0);
-            for other in self.ground.all_hosts() {
-                self.ground.network.slow(Party::Site(host), Party::Site(other), None);
+        self.cx.mend(|_, _| true);
+        for host in self.cx.all_hosts() {
+            self.cx.set_calendar(host, 0);
+            for other in self.cx.all_hosts() {
+                self.cx.network.slow(Party::Host(host), Party::Host(other), None);
             }
         }
     }

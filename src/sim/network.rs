@@ -9,7 +9,7 @@ use crate::base::sorted::SortedMap;
 use crate::base::time::Instant;
 
 use super::context::{Event, NetEvent, SimContext};
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::partitions::{HeldSegment, Slow};
 
 /// ID of a link; never reused.
@@ -98,7 +98,7 @@ pub enum Party {
     /// A client.
     Client(usize),
     /// A server's host.
-    Site(HostNumber),
+    Host(HostNumber),
 }
 
 /// A simulated TCP connection.
@@ -127,7 +127,7 @@ impl Link {
     pub(crate) fn place(&self, side: Side) -> Party {
         match side {
             Side::Client => self.from,
-            Side::Server => Party::Site(self.to),
+            Side::Server => Party::Host(self.to),
         }
     }
 
@@ -185,7 +185,7 @@ impl SimContext {
         let latency = self.rng.jitter(self.options.latency);
         // Sending a long list through a small buffer is slow and tests nothing more.
         let least =
-            if matches!(from, Party::Site(_)) { MIN_SERVER_BUFFER_BYTES } else { self.options.silent_nodes * 128 };
+            if matches!(from, Party::Host(_)) { MIN_SERVER_BUFFER_BYTES } else { self.options.silent_nodes * 128 };
         let capacity = (256 << self.rng.below(9)).max(least).max(self.options.least_buffer_bytes(from));
         let ends = [End::new(self.now), End::new(self.now)];
         let held = [VecDeque::new(), VecDeque::new()];
@@ -349,7 +349,7 @@ impl SimContext {
 
     /// Returns the time up to which a host has read all its input: the arrival of the oldest unread byte, or now.
     pub(crate) fn heard_at(&self, host: HostNumber) -> Instant {
-        let own = Party::Site(host);
+        let own = Party::Host(host);
         let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
             let sides = [Side::Client, Side::Server].into_iter().zip(&link.ends);
             sides.filter(move |(side, end)| {

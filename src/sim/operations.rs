@@ -9,7 +9,7 @@ use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 
 use super::context::{Event, Nemesis, SimContext};
-use super::host::site::{Host, HostNumber, replica_id};
+use super::host::machine::{Host, HostNumber, replica_id};
 use super::nemesis::ClusterNemesis;
 use super::world::World;
 
@@ -44,7 +44,7 @@ pub enum Operation {
 /// Schedules the first operation. The spare host runs only copies.
 pub(super) fn plan(cx: &mut SimContext) {
     let spare = cx.options.servers;
-    cx.site(spare).gone = true;
+    cx.host(spare).gone = true;
     cx.queue.push(Instant::ZERO + SETTLED, step(Operation::Next(false)));
 }
 
@@ -64,21 +64,21 @@ impl Host {
 
 impl World {
     pub(super) fn operate(&mut self, operation: Operation) {
-        let copy = self.ground.options.servers;
+        let copy = self.cx.options.servers;
         match operation {
-            Operation::Next(_) if self.ground.quiet => {}
+            Operation::Next(_) if self.cx.quiet => {}
             Operation::Next(was_settled) => {
                 let is_settled = self.unsettled().is_none();
-                let leader = self.ground.watch.leader().filter(|_| was_settled && is_settled);
+                let leader = self.cx.watch.leader().filter(|_| was_settled && is_settled);
                 let lasts = leader.map_or(SETTLED, |leader| self.begin_operation(leader));
-                self.ground.after(lasts, step(Operation::Next(is_settled && leader.is_none())));
+                self.cx.after(lasts, step(Operation::Next(is_settled && leader.is_none())));
             }
             Operation::RestartOriginal(original) => {
-                if self.ground.site(copy).cluster.duplicate.is_empty() {
-                    self.ground.wrong(format!("the copy of server {original} was not refused"));
+                if self.cx.host(copy).cluster.duplicate.is_empty() {
+                    self.cx.wrong(format!("the copy of server {original} was not refused"));
                 }
                 self.fault_unless_quiet(original, Nemesis::Kill);
-                if self.ground.rng.chance(1, 2) {
+                if self.cx.rng.chance(1, 2) {
                     self.fault_unless_quiet(copy, Nemesis::CutPower);
                 }
             }
@@ -86,34 +86,34 @@ impl World {
             Operation::Leave(host) => self.leave(host),
             Operation::CheckMissing(hub) => self.check_missing(hub),
             Operation::StopCopy => {
-                self.ground.site(copy).gone = true;
+                self.cx.host(copy).gone = true;
                 self.die(copy);
             }
             Operation::PutBack(host, earlier) => {
-                self.ground.site(host).gone = true;
+                self.cx.host(host).gone = true;
                 self.die(host);
-                self.ground.site(host).take_data(*earlier);
+                self.cx.host(host).take_data(*earlier);
             }
             Operation::Resume(host) => {
-                self.ground.site(host).gone = false;
+                self.cx.host(host).gone = false;
                 self.start(host);
             }
         }
     }
 
     fn fault_unless_quiet(&mut self, host: HostNumber, fault: Nemesis) {
-        if !self.ground.quiet {
+        if !self.cx.quiet {
             self.nemesis(host, fault);
         }
     }
 
     /// Returns what keeps the cluster from consisting of exactly its servers, all running and voting.
     pub(super) fn unsettled(&self) -> Option<String> {
-        let hosts = || self.ground.sites.iter().take(self.ground.options.servers).enumerate();
-        let mut voters: Vec<ReplicaId> = hosts().map(|(host, _)| replica_id(self.ground.identity(host))).collect();
+        let hosts = || self.cx.hosts.iter().take(self.cx.options.servers).enumerate();
+        let mut voters: Vec<ReplicaId> = hosts().map(|(host, _)| replica_id(self.cx.identity(host))).collect();
         voters.sort_unstable();
         hosts().find_map(|(number, host)| {
-            let members = self.ground.watch.members(number);
+            let members = self.cx.watch.members(number);
             let is_whole = members.is_some_and(|members| {
                 members.voters == voters && members.learners.is_empty() && members.voters_outgoing.is_empty()
             });
@@ -124,9 +124,9 @@ impl World {
 
     /// Begins an operation, and returns the time until it and its faults are over.
     fn begin_operation(&mut self, leader: HostNumber) -> Duration {
-        let host = self.ground.rng.below(self.ground.options.servers as u64) as usize;
-        let kind = self.ground.rng.below(4);
-        self.ground.note(&format!("operation {kind} on server {host}"));
+        let host = self.cx.rng.below(self.cx.options.servers as u64) as usize;
+        let kind = self.cx.rng.below(4);
+        self.cx.note(&format!("operation {kind} on server {host}"));
         match kind {
             0 => self.copy_server(host),
             1 => self.wipe(host),
@@ -136,55 +136,55 @@ impl World {
     }
 
     fn copy_server(&mut self, original: HostNumber) -> Duration {
-        self.ground.injected_long("servers copied");
-        let (copy, identity) = (self.ground.options.servers, self.ground.identity(original));
-        let data = self.ground.site(original).clone();
-        let ahead = self.ground.rng.below(7200) as i64 - 3600;
-        let host = self.ground.site(copy);
+        self.cx.injected_long("servers copied");
+        let (copy, identity) = (self.cx.options.servers, self.cx.identity(original));
+        let data = self.cx.host(original).clone();
+        let ahead = self.cx.rng.below(7200) as i64 - 3600;
+        let host = self.cx.host(copy);
         host.take_data(data);
         (host.identity, host.gone) = (Some(identity), false);
-        self.ground.set_calendar(copy, ahead * 1_000_000_000);
+        self.cx.set_calendar(copy, ahead * 1_000_000_000);
         self.start(copy);
-        self.ground.after(REFUSAL, step(Operation::RestartOriginal(original)));
-        self.ground.after(3 * REFUSAL, step(Operation::StopCopy));
+        self.cx.after(REFUSAL, step(Operation::RestartOriginal(original)));
+        self.cx.after(3 * REFUSAL, step(Operation::StopCopy));
         3 * REFUSAL
     }
 
     fn wipe(&mut self, host: HostNumber) -> Duration {
-        self.ground.injected_long("servers wiped");
+        self.cx.injected_long("servers wiped");
         self.die(host);
-        let identity = self.ground.identity(host) + GENERATION;
-        self.ground.site(host).take_data(Host::default());
-        self.ground.site(host).identity = Some(identity);
+        let identity = self.cx.identity(host) + GENERATION;
+        self.cx.host(host).take_data(Host::default());
+        self.cx.host(host).identity = Some(identity);
         // Aim at the joint change too, which comes after the stabilization time.
-        let wait = self.ground.rng.jitter(Duration::from_secs(15));
-        self.ground.after(wait, Event::Cluster(ClusterNemesis::ToLeader(host, Nemesis::CutPower)));
+        let wait = self.cx.rng.jitter(Duration::from_secs(15));
+        self.cx.after(wait, Event::Cluster(ClusterNemesis::ToLeader(host, Nemesis::CutPower)));
         wait
     }
 
     /// Takes a copy of a server's data directory now, and returns the time after which it is put back and started.
     fn put_back(&mut self, host: HostNumber) -> Duration {
-        self.ground.injected_long("data directories put back");
-        let earlier = Box::new(self.ground.site(host).clone());
-        let stop = Duration::from_secs(1) + self.ground.rng.jitter(Duration::from_secs(3));
-        let resume = stop + Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
-        self.ground.after(stop, step(Operation::PutBack(host, earlier)));
-        self.ground.after(resume, step(Operation::Resume(host)));
+        self.cx.injected_long("data directories put back");
+        let earlier = Box::new(self.cx.host(host).clone());
+        let stop = Duration::from_secs(1) + self.cx.rng.jitter(Duration::from_secs(3));
+        let resume = stop + Duration::from_millis(20) + self.cx.rng.jitter(Duration::from_secs(3));
+        self.cx.after(stop, step(Operation::PutBack(host, earlier)));
+        self.cx.after(resume, step(Operation::Resume(host)));
         resume
     }
 
     /// Puts back a follower that the leader needed for its majority. Once that follower has heard from the leader, the
     /// leader is cut off and the servers that lack the writes are reachable again.
     fn put_back_the_only_other_witness(&mut self, leader: HostNumber) -> Duration {
-        let servers = self.ground.options.servers;
+        let servers = self.cx.options.servers;
         let behind: Vec<HostNumber> = (1..=servers / 2).map(|nth| (leader + nth) % servers).collect();
-        self.ground.part("partitions", &behind);
+        self.cx.part("partitions", &behind);
         let rejoined = self.put_back((leader + servers - 1) % servers) + Duration::from_millis(400);
         let alone = Duration::from_secs(6);
-        self.ground.record_fault(rejoined + alone);
-        self.ground.after(rejoined, Event::Cluster(ClusterNemesis::Mend));
-        self.ground.after(rejoined, Event::Cluster(ClusterNemesis::Part(vec![leader])));
-        self.ground.after(rejoined + alone, Event::Cluster(ClusterNemesis::Mend));
+        self.cx.record_fault(rejoined + alone);
+        self.cx.after(rejoined, Event::Cluster(ClusterNemesis::Mend));
+        self.cx.after(rejoined, Event::Cluster(ClusterNemesis::Part(vec![leader])));
+        self.cx.after(rejoined + alone, Event::Cluster(ClusterNemesis::Mend));
         rejoined + alone
     }
 }

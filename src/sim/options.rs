@@ -15,7 +15,7 @@ use crate::wire::raft::KeyFile;
 
 use super::clients::logins::ROOT;
 use super::forming::Forming;
-use super::host::site::{HostNumber, address, replica_id, server_id};
+use super::host::machine::{HostNumber, address, replica_id, server_id};
 use super::host::space::SmallDisk;
 use super::mutants::fault::Mutant;
 use super::scenarios::Scenario;
@@ -267,8 +267,8 @@ impl Options {
     }
 
     /// Derives the options of a cluster with a relay and a mutant.
-    pub fn planted_behind_a_relay(seed: u64, mutant: Mutant) -> Options {
-        let with_mutant = Options { relays: 1, spares: 0, ..Options::planted(seed, mutant) };
+    pub fn with_mutant_behind_a_relay(seed: u64, mutant: Mutant) -> Options {
+        let with_mutant = Options { relays: 1, spares: 0, ..Options::with_mutant(seed, mutant) };
         match mutant {
             Mutant::SkipEntries | Mutant::TearMessage => {
                 Options { drill: Some(Scenario::KillLeader), nemeses: 0, bad_wires: 0, ..with_mutant }
@@ -305,7 +305,7 @@ impl Options {
     }
 
     /// Derives the options of a cluster with the database lease engine and a mutant.
-    pub fn planted_in_database(seed: u64, mutant: Mutant) -> Options {
+    pub fn with_mutant_in_database(seed: u64, mutant: Mutant) -> Options {
         let usual = Options { fault: Some(mutant), nemeses: 8, ..Options::with_database(seed) };
         let scenario = |scenario| Options { drill: Some(scenario), nemeses: 4, keepers: 3, ..usual.clone() };
         match mutant {
@@ -340,7 +340,7 @@ impl Options {
     }
 
     /// Derives the options of a cluster with a mutant, with enough faults to expose it quickly.
-    pub fn planted(seed: u64, mutant: Mutant) -> Options {
+    pub fn with_mutant(seed: u64, mutant: Mutant) -> Options {
         let usual = Options::cluster(seed);
         let usual = Options { fault: Some(mutant), nemeses: usual.nemeses.max(8), ..usual };
         let scenario = |scenario| Options { drill: Some(scenario), nemeses: 0, ..usual.clone() };
@@ -387,7 +387,7 @@ impl Options {
     }
 
     /// Derives the options of a single server with a mutant.
-    pub fn planted_in_one(seed: u64, mutant: Mutant) -> Options {
+    pub fn with_mutant_in_one(seed: u64, mutant: Mutant) -> Options {
         Options { fault: Some(mutant), ..Options::from_seed(seed) }
     }
 
@@ -435,14 +435,14 @@ impl Options {
 
     /// Returns the cluster secret that an operator gives all servers if some join later or they share a database.
     /// Otherwise the servers generate their own at bootstrap.
-    pub(crate) fn belonging(&self) -> ClusterSecrets {
+    pub(crate) fn cluster_secrets(&self) -> ClusterSecrets {
         let given = if self.spares > 0 || self.has_database() { vec![5; 32] } else { Vec::new() };
         ClusterSecrets { given: KeyFile(given), ..ClusterSecrets::default() }
     }
 
-    /// Returns the settings of a host's server. `life` is the number of the process, and `cluster` is the file that the
+    /// Returns the settings of a host's server. `incarnation` is the number of the process, and `cluster` is the file that the
     /// previous one stored.
-    pub(crate) fn settings(&self, host: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
+    pub(crate) fn settings(&self, host: HostNumber, incarnation: usize, cluster: ClusterFile) -> Settings {
         let founders = (0..self.servers).filter(|other| *other != host).map(address);
         let token = Token(if self.has_logins { ROOT } else { "" }.to_owned());
         let (join, relay) = match self.is_relay(host) {
@@ -471,7 +471,7 @@ impl Options {
             join,
             replica: self.replica_id(host),
             cluster,
-            belonging: self.belonging(),
+            cluster_secrets: self.cluster_secrets(),
             election_timeout: ELECTION_TIMEOUT,
             shares_log: self.has_database(),
             keeps_recovery_key: self.rotations,
@@ -498,9 +498,9 @@ impl Options {
             heartbeat_grace: GRACE,
             heartbeat_failover_ttl: FAILOVER_TTL,
             events_buffer_bytes: 32 * 1024 * 1024,
-            entropy: crate::api::auth::secrets::Entropy([life as u8; 32]),
+            entropy: crate::api::auth::secrets::Entropy([incarnation as u8; 32]),
             locks_min_ttl: Duration::from_secs(2),
-            seed: self.seed.wrapping_mul(31).wrapping_add(life as u64),
+            seed: self.seed.wrapping_mul(31).wrapping_add(incarnation as u64),
             version: "sim".to_owned(),
             ..base
         }

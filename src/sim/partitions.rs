@@ -179,7 +179,7 @@ mod tests {
     fn bytes_sent_during_a_partition_arrive_in_order_after_it_heals() {
         for seed in 0..20 {
             let mut cx = SimContext::new(Options { seed, ..Options::cluster(seed) });
-            let (from, to) = (Party::Site(0), Party::Site(1));
+            let (from, to) = (Party::Host(0), Party::Host(1));
             let id = cx.dial(from, 1, LinkFailure::default());
             run(&mut cx, Duration::from_secs(1));
             cx.network.cut(from, to);
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn one_way_partition_eventually_fails_the_connection() {
         let mut cx = SimContext::new(Options::cluster(1));
-        let (from, to) = (Party::Site(0), Party::Site(1));
+        let (from, to) = (Party::Host(0), Party::Host(1));
         let id = cx.dial(from, 1, LinkFailure::default());
         run(&mut cx, Duration::from_secs(1));
         cx.network.cut(to, from);

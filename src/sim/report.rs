@@ -26,7 +26,7 @@ pub struct Report {
     /// Entries that hold a batch of writes.
     pub batches: usize,
     /// Number of server processes started.
-    pub lives: usize,
+    pub incarnations: usize,
     /// Virtual duration of the run.
     pub time: Duration,
     /// Times that a server began to lead.
@@ -50,7 +50,7 @@ pub struct Report {
     /// Number of times the mutant took effect.
     pub faults_done: u64,
     /// Descriptions of the violations; empty if the run passed.
-    pub wrongs: Vec<String>,
+    pub violations: Vec<String>,
     /// The last log lines, if `keep_log` was set.
     pub log: Vec<String>,
 }
@@ -62,7 +62,7 @@ impl Report {
         let is_lost = |one: &Operation| is_plain_write(one) && one.outcome == Outcome::Unknown;
         let is_unknown = |one: &Operation| is_plain_write(one) && check::has_unsure_reply(one);
         let named = |one: &Operation| {
-            let Operation { client, asked: request, invoked, returned, outcome, .. } = one;
+            let Operation { client, request, invoked, returned, outcome, .. } = one;
             format!("client {client}, {invoked:?} to {returned:?}: {request:?}: {outcome:?}")
         };
         Report {
@@ -70,18 +70,19 @@ impl Report {
             hash: cx.trace.hash(),
             steps: cx.trace.steps(),
             answered: history.operations.iter().filter(|one| matches!(one.outcome, Outcome::Done(_))).count(),
-            entries: cx.truth.last(),
+            entries: cx.oracle.last(),
             batches: cx
-                .truth
+                .oracle
                 .indexes()
-                .filter_map(|index| cx.truth.entry(index))
+                .filter_map(|index| cx.oracle.entry(index))
                 .filter(|entry| entry.command.write_count() > 1)
                 .count(),
-            lives: history.lives.len(),
+            incarnations: history.incarnations.len(),
             time: cx.now.since(Instant::ZERO),
             reigns: history.reigns.len(),
             injected: cx.injected.clone(),
-            stamped: history.count(|one| matches!((&one.asked, &one.outcome), (Request::Stamped(_), Outcome::Done(_)))),
+            stamped: history
+                .count(|one| matches!((&one.request, &one.outcome), (Request::Stamped(_), Outcome::Done(_)))),
             sessions: history.count(|one| matches!(one.outcome, Outcome::Done(Reply::Session(..)))),
             unknown: history.count(is_unknown),
             hurried: history.count(|one| is_unknown(one) && one.returned < one.invoked + HOLD_TIMEOUT),
@@ -89,7 +90,7 @@ impl Report {
             unsure: history.operations.iter().filter(|one| is_lost(one) || is_unknown(one)).map(named).collect(),
             documents: history.subscriptions.iter().map(|one| one.documents.len()).sum(),
             faults_done: cx.faults_done,
-            wrongs: violations,
+            violations,
             log: cx.log.into_iter().collect(),
         }
     }
@@ -97,5 +98,5 @@ impl Report {
 
 /// Returns whether an operation is a client's write outside a session.
 fn is_plain_write(operation: &Operation) -> bool {
-    operation.client != SERVER && operation.asked.writes() && !matches!(operation.asked, Request::Stamped(_))
+    operation.client != SERVER && operation.request.writes() && !matches!(operation.request, Request::Stamped(_))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::network::Party;
 use super::world::World;
 
@@ -30,7 +30,7 @@ pub(crate) struct Sample {
 /// The state of a running process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostSample {
-    pub(crate) life: usize,
+    pub(crate) incarnation: usize,
     pub(crate) is_relay: bool,
     pub(crate) is_stopping: bool,
     /// Whether it does not lead, and no byte can arrive from a server.
@@ -51,23 +51,24 @@ impl Sample {
 impl World {
     /// Takes the samples that are due before an event at this time.
     pub(super) fn sample_until(&mut self, until: Instant) {
-        let next = |world: &World| world.ground.history.samples.last().map_or(Instant::ZERO, |it| it.at + SAMPLE_EVERY);
+        let next = |world: &World| world.cx.history.samples.last().map_or(Instant::ZERO, |it| it.at + SAMPLE_EVERY);
         while next(self) < until {
             let sample = self.sample(next(self));
-            self.ground.history.samples.push(sample);
-            self.ground.network.was_mended = false;
+            self.cx.history.samples.push(sample);
+            self.cx.network.was_mended = false;
         }
     }
 
     fn sample(&self, at: Instant) -> Sample {
-        let (cx, network) = (&self.ground, &self.ground.network);
-        let hosts = 0..cx.sites.len();
-        let record = |host| cx.history.lives.get(self.process(host)?.life);
-        let leads = |host| record(host).and_then(|life| life.led.last()).is_some_and(|(_, to)| to.is_none());
-        let is_stopping = |host| record(host).is_some_and(|life| life.stopping.is_some());
+        let (cx, network) = (&self.cx, &self.cx.network);
+        let hosts = 0..cx.hosts.len();
+        let record = |host| cx.history.incarnations.get(self.process(host)?.incarnation);
+        let leads =
+            |host| record(host).and_then(|incarnation| incarnation.led.last()).is_some_and(|(_, to)| to.is_none());
+        let is_stopping = |host| record(host).is_some_and(|incarnation| incarnation.stopping.is_some());
         let awake = |host| self.process(host).filter(|process| process.paused_until <= at);
-        let stall = |host: HostNumber| Some(cx.sites[host].sync_time).filter(|time| *time > cx.options.sync_time);
-        let is_sound = |one, other| one == other || network.is_sound(Party::Site(one), Party::Site(other));
+        let stall = |host: HostNumber| Some(cx.hosts[host].sync_time).filter(|time| *time > cx.options.sync_time);
+        let is_sound = |one, other| one == other || network.is_sound(Party::Host(one), Party::Host(other));
         let servers = || hosts.clone().filter(|host| !cx.options.is_relay(*host));
         let works = |host: &HostNumber| awake(*host).is_some() && !is_stopping(*host) && stall(*host).is_none();
         let leader = servers().filter(works).find(|host| leads(*host));
@@ -75,13 +76,13 @@ impl World {
         let host_sample = |host| {
             let process = awake(host)?;
             let is_silent = |other| {
-                let (from, to) = (Party::Site(other), Party::Site(host));
+                let (from, to) = (Party::Host(other), Party::Host(host));
                 // A slow path delivers for a while what was sent before.
                 other == host
                     || (!network.slow.contains_key(&(from, to)) && (awake(other).is_none() || network.is_cut(from, to)))
             };
             Some(HostSample {
-                life: process.life,
+                incarnation: process.incarnation,
                 is_relay: cx.options.is_relay(host),
                 is_stopping: is_stopping(host),
                 is_cut_off: cx.history.is_cluster && !leads(host) && !network.was_mended && servers().all(is_silent),

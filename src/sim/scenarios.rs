@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::context::{Event, Nemesis, NetEvent, SimContext};
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::nemesis::ClusterNemesis;
 use super::network::Party;
 use super::world::World;
@@ -89,23 +89,23 @@ impl World {
     /// Starts one repetition of a scenario. Does nothing if there is no leader.
     pub(super) fn run_scenario(&mut self, scenario: Scenario, leader: Option<HostNumber>) {
         let Some(leader) = leader else { return };
-        let servers = self.ground.options.servers;
-        let other = (leader + 1 + self.ground.rng.below(servers as u64 - 1) as usize) % servers;
+        let servers = self.cx.options.servers;
+        let other = (leader + 1 + self.cx.rng.below(servers as u64 - 1) as usize) % servers;
         match scenario {
             Scenario::KillLeader => self.nemesis(leader, Nemesis::Kill),
             Scenario::PauseLeader => {
-                let time = Duration::from_millis(1200) + self.ground.rng.jitter(Duration::from_secs(3));
+                let time = Duration::from_millis(1200) + self.cx.rng.jitter(Duration::from_secs(3));
                 self.nemesis(leader, Nemesis::Pause(time));
             }
             Scenario::StrandLeader => {
                 self.leave_alone(leader);
-                let time = ALONE / 2 + self.ground.rng.jitter(ALONE / 3);
+                let time = ALONE / 2 + self.cx.rng.jitter(ALONE / 3);
                 self.nemesis(leader, Nemesis::Pause(time));
             }
             Scenario::Blackout => (0..servers).for_each(|host| self.nemesis(host, Nemesis::CutPower)),
             Scenario::Minority => {
-                self.ground.part("partitions", &[leader, other]);
-                self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
+                self.cx.part("partitions", &[leader, other]);
+                self.cx.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
             }
             Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
             Scenario::Outage => self.outage(leader, other),
@@ -116,38 +116,38 @@ impl World {
             Scenario::FailingTargets => self.fail_targets(leader, other),
             Scenario::LargeTransactions => self.send_large_transaction(leader, other),
             Scenario::MoveRelay => {
-                let from = if self.ground.rng.chance(1, 2) { leader } else { other };
+                let from = if self.cx.rng.chance(1, 2) { leader } else { other };
                 self.move_relays(from);
             }
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
                 for host in 0..servers {
-                    let set = self.ground.rng.below(7200) as i64 - 3600;
+                    let set = self.cx.rng.below(7200) as i64 - 3600;
                     self.nemesis(host, Nemesis::SetCalendar(set * 1_000_000_000));
                 }
                 self.transfer(other);
             }
             Scenario::Restart => {
-                self.ground.injected_long("one-way cuts");
-                self.ground.network.cut(Party::Site(leader), Party::Site(other));
-                self.ground.network.cut(Party::Site(other), Party::Site(leader));
-                let wait = DEAF + self.ground.rng.jitter(DEAF);
-                self.ground.after(wait, Event::Cluster(ClusterNemesis::RestartAllBut(leader, other)));
+                self.cx.injected_long("one-way cuts");
+                self.cx.network.cut(Party::Host(leader), Party::Host(other));
+                self.cx.network.cut(Party::Host(other), Party::Host(leader));
+                let wait = DEAF + self.cx.rng.jitter(DEAF);
+                self.cx.after(wait, Event::Cluster(ClusterNemesis::RestartAllBut(leader, other)));
             }
         }
     }
 
     /// Starts one of several kinds of lasting outage.
     fn outage(&mut self, leader: HostNumber, other: HostNumber) {
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         cx.record_fault(OUTAGE);
         cx.after(OUTAGE, Event::Cluster(ClusterNemesis::Mend));
         let servers = 0..cx.options.servers;
         match cx.rng.below(5) {
             0 => cx.part("partitions", &[other]),
-            1 => cx.network.cut(Party::Site(other), Party::Site(leader)),
+            1 => cx.network.cut(Party::Host(other), Party::Host(leader)),
             // The relay, if there is one.
-            2 => cx.part("partitions", &[cx.sites.len() - 1]),
+            2 => cx.part("partitions", &[cx.hosts.len() - 1]),
             3 if cx.options.has_database() => servers.for_each(|host| cx.cut_database(host, OUTAGE)),
             _ => servers.for_each(|host| cx.part("partitions", &[host])),
         }
@@ -155,15 +155,15 @@ impl World {
 
     /// Makes all servers but one fail for the relay, then tells the relay to leave that one. `follower` may lag.
     fn fail_targets(&mut self, leader: HostNumber, follower: HostNumber) {
-        let cx = &mut self.ground;
-        let (servers, relay) = (cx.options.servers, Party::Site(cx.sites.len() - 1));
+        let cx = &mut self.cx;
+        let (servers, relay) = (cx.options.servers, Party::Host(cx.hosts.len() - 1));
         let healthy = cx.rng.below(servers as u64) as usize;
         for host in (0..servers).filter(|host| *host != healthy) {
-            let target = Party::Site(host);
+            let target = Party::Host(host);
             match cx.rng.below(3) {
                 0 if host == follower => {
                     cx.injected_long("targets that lag");
-                    cx.network.cut(Party::Site(leader), target);
+                    cx.network.cut(Party::Host(leader), target);
                 }
                 1 => {
                     cx.injected_long("targets that stall");
@@ -187,18 +187,18 @@ impl World {
 
     /// Partitions the current leader from all other servers for `ALONE`.
     pub(super) fn leave_alone(&mut self, leader: HostNumber) {
-        self.ground.part("leaders cut off", &[leader]);
-        self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
+        self.cx.part("leaders cut off", &[leader]);
+        self.cx.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
     }
 
     /// The second half of [`Scenario::Restart`].
     pub(super) fn restart_all_but(&mut self, leader: HostNumber, other: HostNumber) {
         self.leave_alone(leader);
-        for host in (0..self.ground.options.servers).filter(|host| *host != leader && *host != other) {
-            self.ground.inject("kills");
+        for host in (0..self.cx.options.servers).filter(|host| *host != leader && *host != other) {
+            self.cx.inject("kills");
             self.die(host);
-            let wait = Duration::from_millis(10) + self.ground.rng.jitter(Duration::from_millis(30));
-            self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
+            let wait = Duration::from_millis(10) + self.cx.rng.jitter(Duration::from_millis(30));
+            self.cx.after(wait, Event::Nemesis(host, Nemesis::Start));
         }
     }
 }

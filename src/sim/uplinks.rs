@@ -13,7 +13,7 @@ use super::clients::keepers::write;
 use super::clients::variables::{FIRST_LOCK, VarRequest, VarWrite};
 use super::context::SimContext;
 use super::history::Request;
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::network::Party;
 use super::options::Options;
 use super::scenarios::Scenario;
@@ -64,7 +64,7 @@ impl Options {
 
     /// Returns the smallest buffer of a connection that this party dials.
     pub(super) fn least_buffer_bytes(&self, from: Party) -> usize {
-        let is_limited = matches!(from, Party::Site(_)) && !self.uplinks.is_empty();
+        let is_limited = matches!(from, Party::Host(_)) && !self.uplinks.is_empty();
         if is_limited || self.has_large_values() || self.has_full_memory { BUFFER_BYTES } else { 0 }
     }
 }
@@ -72,7 +72,7 @@ impl Options {
 impl SimContext {
     /// Queues bytes on their sender's uplink, and returns the time at which they have crossed it.
     pub(super) fn cross_uplinks(&mut self, from: Party, to: Party, bytes: u64) -> Instant {
-        let (Party::Site(from), Party::Site(_)) = (from, to) else { return self.now };
+        let (Party::Host(from), Party::Host(_)) = (from, to) else { return self.now };
         let Some(uplink) = self.options.uplinks.get(from) else { return self.now };
         let busy_until = self.network.busy_until.entry(from).or_default();
         *busy_until =
@@ -85,7 +85,7 @@ impl World {
     /// Runs one repetition of [`Scenario::LargeTransactions`].
     pub(super) fn send_large_transaction(&mut self, leader: HostNumber, follower: HostNumber) {
         const KIND: &str = "large transactions";
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         let is_forwarded = cx.injected.get(KIND).is_some_and(|count| count % 2 == 1);
         cx.inject(KIND);
         // Other writes wait behind the transaction in the log.

@@ -137,7 +137,7 @@ pub(super) fn check(cx: &mut SimContext) {
         [it.nodes_index(), it.liveness_index(), it.services_index(), it.servers_index()].contains(&it.api_index())
     };
     let mut changes =
-        Vec::from_iter(cx.truth.changes().filter(|(state, touched)| touched.everything || is_of_catalog(state)));
+        Vec::from_iter(cx.oracle.changes().filter(|(state, touched)| touched.everything || is_of_catalog(state)));
     let queries = queries_about(changes.iter().map(|(state, _)| state));
     let mut watchers = Watchers::new(initial_ctx(&settings, WallTime::from_unix_nanos(0)), queries);
     for (state, touched) in &mut changes {

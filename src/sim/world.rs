@@ -12,7 +12,7 @@ use crate::wire::first_byte::FirstByte;
 use super::agents;
 use super::bad_days::CLIENTS_MACHINE;
 use super::check;
-use super::clients::client::{Client, PATIENCE};
+use super::clients::client::{Client, TIMEOUT};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
 use super::clients::kv::KvRole;
 use super::clients::logins::JobRunner;
@@ -21,8 +21,8 @@ use super::clients::sessions::{ClientSession, SessionRole};
 use super::clients::workload::{Administrator, Role};
 use super::context::{Event, Nemesis, NetEvent, SimContext};
 use super::history::{Outcome, ProcessRecord, Request};
+use super::host::machine::{HostNumber, address};
 use super::host::process::Process;
-use super::host::site::{HostNumber, address};
 use super::memory::Hoarder;
 use super::nemesis;
 use super::network::{LinkId, Party, Side};
@@ -43,7 +43,7 @@ const WRITERS: usize = 3;
 /// One simulation run.
 pub struct World {
     /// The state shared by all parts of the simulation.
-    pub ground: SimContext,
+    pub cx: SimContext,
     processes: Vec<Option<Process>>,
     /// Cached time of each process's next timer, which is slow to compute. Cleared by events that affect the process.
     timer_cache: Vec<Option<Option<Instant>>>,
@@ -58,7 +58,7 @@ impl World {
         let mut cx = SimContext::new(options);
         let quiet = cx.options.quiet_at();
         let machines_off = if cx.options.agents > 0 { cx.history.machines.off_at } else { quiet };
-        let hang_up = machines_off.max(quiet + LONGEST_WAIT + PATIENCE + REST);
+        let hang_up = machines_off.max(quiet + LONGEST_WAIT + TIMEOUT + REST);
         let end = hang_up + FAILOVER_TTL + 2 * MIN_TTL + 2 * GRACE + REST + Duration::from_secs(60);
         cx.queue.push(quiet, Event::Nemesis(0, Nemesis::Quiet));
         cx.queue.push(hang_up, Event::Nemesis(0, Nemesis::HangUp));
@@ -67,23 +67,23 @@ impl World {
             let wait = cx.rng.jitter(Duration::from_secs(2));
             cx.after(wait, Event::Nemesis(host, Nemesis::Start));
         }
-        for host in (0..cx.sites.len()).filter(|host| cx.options.is_relay(*host)) {
+        for host in (0..cx.hosts.len()).filter(|host| cx.options.is_relay(*host)) {
             cx.queue.push(Instant::ZERO, Event::Nemesis(host, Nemesis::Start));
         }
         cx.history.servers = cx.options.servers + cx.options.spares;
         let clients = clients(&mut cx);
         for (number, client) in clients.iter().enumerate() {
-            for lane in 0..client.lanes() {
+            for channel in 0..client.channels() {
                 let wait = cx.rng.jitter(Duration::from_secs(2));
-                cx.after(wait, Event::Lane(number, lane));
+                cx.after(wait, Event::Channel(number, channel));
             }
         }
         nemesis::plan(&mut cx);
         agents::faults::plan(&mut cx);
         agents::turns::plan(&mut cx);
-        let processes = cx.sites.iter().map(|_| None).collect();
-        let wants = vec![None; cx.sites.len()];
-        World { ground: cx, processes, timer_cache: wants, clients, end, broken: false }
+        let processes = cx.hosts.iter().map(|_| None).collect();
+        let wants = vec![None; cx.hosts.len()];
+        World { cx, processes, timer_cache: wants, clients, end, broken: false }
     }
 
     /// Runs the simulation to its end and checks the result.
@@ -95,7 +95,7 @@ impl World {
     /// Runs the simulation until servers and agents have recovered from the last fault, and checks what has happened
     /// so far. This leaves out the minutes in which the servers come to rest, and the checks of their final state.
     pub fn run_briefly(mut self) -> Report {
-        let (options, machines) = (&self.ground.options, &self.ground.history.machines);
+        let (options, machines) = (&self.cx.options, &self.cx.history.machines);
         self.run_until(if options.agents > 0 { machines.converged_at } else { options.quiet_at() + nemesis::RECOVERY });
         self.finish(false)
     }
@@ -108,34 +108,34 @@ impl World {
 
     /// Runs until a virtual time or the end of the simulation.
     pub fn run_until(&mut self, until: Instant) {
-        while self.ground.now < until && self.step() {}
+        while self.cx.now < until && self.step() {}
     }
 
     /// Processes the next event or timer. Returns false once the simulation has ended.
     pub fn step(&mut self) -> bool {
-        let queued = self.ground.queue.next_at();
+        let queued = self.cx.queue.next_at();
         let own = self.next_own();
         let Some(at) = queued.into_iter().chain(own.map(|(at, _)| at)).min() else { return false };
         // Stop once a mutant is caught: what follows shows nothing more and could fail in any way.
-        let found = self.ground.options.fault.is_some() && !self.ground.history.wrongs.is_empty();
+        let found = self.cx.options.fault.is_some() && !self.cx.history.violations.is_empty();
         if found {
             self.broken = true;
         }
-        if at >= self.end || self.broken || self.ground.trace.steps() > self.ground.options.max_steps() {
+        if at >= self.end || self.broken || self.cx.trace.steps() > self.cx.options.max_steps() {
             return false;
         }
         self.sample_until(at);
-        self.ground.now = self.ground.now.max(at);
+        self.cx.now = self.cx.now.max(at);
         if queued == Some(at) {
-            if let Some((_, event)) = self.ground.queue.pop() {
+            if let Some((_, event)) = self.cx.queue.pop() {
                 self.invalidate_timers(&event);
                 self.dispatch(event);
             }
         } else if let Some((_, host)) = own {
             self.clear_timer_cache(Some(host));
             let process = self.processes.get_mut(host).and_then(Option::as_mut);
-            if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.ground)) {
-                self.ground.wrong(format!("server {host} is never at rest: time-outs without end for {machine}"));
+            if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.cx)) {
+                self.cx.wrong(format!("server {host} is never at rest: time-outs without end for {machine}"));
                 self.broken = true;
             }
         }
@@ -148,8 +148,8 @@ impl World {
         let mut first = None;
         for (process, wants) in self.processes.iter().zip(&mut self.timer_cache) {
             let Some(process) = process else { continue };
-            let Some(at) = *wants.get_or_insert_with(|| process.next_at(&self.ground)) else { continue };
-            let own = (at.max(self.ground.now), process.site);
+            let Some(at) = *wants.get_or_insert_with(|| process.next_at(&self.cx)) else { continue };
+            let own = (at.max(self.cx.now), process.host);
             first = Some(first.map_or(own, |first: (Instant, HostNumber)| first.min(own)));
         }
         first
@@ -164,16 +164,18 @@ impl World {
     /// Clears the cached timers that this event may change.
     fn invalidate_timers(&mut self, event: &Event) {
         let host = match event {
-            Event::Lane(..) | Event::ClientTimer(_) | Event::Patience(..) | Event::Answer(..) => return,
+            Event::Channel(..) | Event::ClientTimer(_) | Event::Timeout(..) | Event::Answer(..) => return,
             Event::Net(NetEvent::Arrive(..) | NetEvent::Fin(..)) | Event::Database(_) => return,
             Event::Net(NetEvent::Expire(_) | NetEvent::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
             Event::Machine(..) => None,
             Event::Turn(host, _) => Some(*host),
             Event::Net(net) => match self.actor(net) {
-                Some(Party::Site(host)) => Some(host),
+                Some(Party::Host(host)) => Some(host),
                 _ => return,
             },
-            Event::Process(life, _) => self.ground.history.lives.get(*life).map(|life| life.site),
+            Event::Process(incarnation, _) => {
+                self.cx.history.incarnations.get(*incarnation).map(|incarnation| incarnation.host)
+            }
         };
         self.clear_timer_cache(host);
     }
@@ -189,24 +191,24 @@ impl World {
 
     /// Returns the shared state, and the process running on a host, if any.
     pub(super) fn with_process(&mut self, host: HostNumber) -> (&mut SimContext, Option<&mut Process>) {
-        (&mut self.ground, self.processes.get_mut(host).and_then(Option::as_mut))
+        (&mut self.cx, self.processes.get_mut(host).and_then(Option::as_mut))
     }
 
     pub(super) fn feed(&mut self, host: HostNumber, input: Input<'_>) {
         if let Some(process) = self.processes.get_mut(host).and_then(Option::as_mut) {
-            process.feed(&mut self.ground, input);
+            process.feed(&mut self.cx, input);
         }
     }
 
     /// Tells the relays to move their traffic off a server.
     pub(super) fn move_relays(&mut self, from: HostNumber) {
-        self.ground.inject("relay moves");
+        self.cx.inject("relay moves");
         for process in self.processes.iter_mut().flatten() {
-            if self.ground.options.is_relay(process.site) {
-                let now = process.loop_now(&self.ground);
+            if self.cx.options.is_relay(process.host) {
+                let now = process.loop_now(&self.cx);
                 process.server.leave_server(now, &address(from));
-                process.relay_mutants.server_lost(&self.ground, process.site);
-                process.feed(&mut self.ground, Input::Timeout);
+                process.relay_mutants.server_lost(&self.cx, process.host);
+                process.feed(&mut self.cx, Input::Timeout);
             }
         }
     }
@@ -214,7 +216,7 @@ impl World {
     /// Queues an administrator's request for the server `at`, or for any server. Only a cluster has an administrator.
     pub fn administer(&mut self, request: Request, at: Option<HostNumber>) {
         if let Some(client) = self.clients.last_mut() {
-            client.administer(&mut self.ground, request, at);
+            client.administer(&mut self.cx, request, at);
         }
     }
 
@@ -224,34 +226,34 @@ impl World {
             Event::Cluster(nemesis) => self.cluster_nemesis(nemesis),
             Event::Machine(machine, fault) => self.machine_fault(machine, fault),
             Event::Turn(host, program) => self.take_turn(host, program),
-            Event::Database(step) => self.ground.database(step),
-            Event::Lane(client, lane) => {
+            Event::Database(step) => self.cx.database(step),
+            Event::Channel(client, channel) => {
                 if let Some(client) = self.clients.get_mut(client) {
-                    client.act(&mut self.ground, lane);
+                    client.act(&mut self.cx, channel);
                 }
             }
             Event::ClientTimer(client) => {
                 if let Some(client) = self.clients.get_mut(client) {
-                    client.timeout(&mut self.ground);
+                    client.timeout(&mut self.cx);
                 }
             }
-            Event::Patience(client, operation) => {
+            Event::Timeout(client, operation) => {
                 if let Some(client) = self.clients.get_mut(client) {
-                    client.lose_patience(&mut self.ground, operation);
+                    client.time_out(&mut self.cx, operation);
                 }
             }
             Event::Answer(client, connection, stream, bytes) => {
                 if let Some(client) = self.clients.get_mut(client) {
-                    client.answer(&mut self.ground, connection, stream, &bytes);
+                    client.answer(&mut self.cx, connection, stream, &bytes);
                 }
             }
-            Event::Process(life, inner) => {
-                let of_life = |process: &&mut Process| process.life == life;
-                let Some(process) = self.processes.iter_mut().flatten().find(of_life) else { return };
-                if process.paused_until > self.ground.now {
-                    self.ground.queue.push(process.paused_until, Event::Process(life, inner));
+            Event::Process(incarnation, inner) => {
+                let of_incarnation = |process: &&mut Process| process.incarnation == incarnation;
+                let Some(process) = self.processes.iter_mut().flatten().find(of_incarnation) else { return };
+                if process.paused_until > self.cx.now {
+                    self.cx.queue.push(process.paused_until, Event::Process(incarnation, inner));
                 } else {
-                    process.inner(&mut self.ground, inner);
+                    process.inner(&mut self.cx, inner);
                 }
             }
             Event::Net(net) => self.net(net),
@@ -266,23 +268,23 @@ impl World {
             NetEvent::Read(link, side) | NetEvent::Writable(link, side) | NetEvent::Reset(link, side) => (link, *side),
             NetEvent::Arrive(..) | NetEvent::Fin(..) | NetEvent::Expire(_) | NetEvent::GiveUp(..) => return None,
         };
-        Some(self.ground.network.link(*link)?.place(side))
+        Some(self.cx.network.link(*link)?.place(side))
     }
 
     fn net(&mut self, net: NetEvent) {
         let actor = self.actor(&net);
         let host = match actor {
-            Some(Party::Site(host)) => Some(host),
+            Some(Party::Host(host)) => Some(host),
             _ => None,
         };
         if let Some(process) = host.and_then(|host| self.process(host))
-            && process.paused_until > self.ground.now
+            && process.paused_until > self.cx.now
         {
             // The paused process's timers are due before it has read anything.
-            self.ground.queue.push(process.paused_until + WAKING, Event::Net(net));
+            self.cx.queue.push(process.paused_until + WAKING, Event::Net(net));
             return;
         }
-        let cx = &mut self.ground;
+        let cx = &mut self.cx;
         let process = host.and_then(|host| self.processes.get_mut(host)?.as_mut());
         let client = match actor {
             Some(Party::Client(client)) => self.clients.get_mut(client),
@@ -331,31 +333,31 @@ impl World {
     pub(super) fn hang_up(&mut self) {
         for client in &mut self.clients {
             if client.is_waiting() {
-                self.ground.wrong("a client still waits long after its patience".to_owned());
+                self.cx.wrong("a client still waits long after its patience".to_owned());
             }
-            client.hang_up_all(&mut self.ground);
+            client.hang_up_all(&mut self.cx);
         }
     }
 
     pub(super) fn start(&mut self, host: HostNumber) {
-        if self.process(host).is_some() || self.ground.site(host).gone {
+        if self.process(host).is_some() || self.cx.host(host).gone {
             return;
         }
-        let life = self.ground.history.lives.len();
-        let (started, applied) = (self.ground.now, BTreeMap::new());
-        let life_of = ProcessRecord {
-            site: host,
+        let incarnation = self.cx.history.incarnations.len();
+        let (started, applied) = (self.cx.now, BTreeMap::new());
+        let incarnation_of = ProcessRecord {
+            host,
             started,
             applied,
-            is_relay: host + self.ground.options.relays >= self.ground.sites.len(),
+            is_relay: host + self.cx.options.relays >= self.cx.hosts.len(),
             ..ProcessRecord::default()
         };
-        self.ground.history.lives.push(life_of);
-        self.ground.site(host).life = Some(life);
-        match (Process::start(&mut self.ground, host, life), self.processes.get_mut(host)) {
+        self.cx.history.incarnations.push(incarnation_of);
+        self.cx.host(host).incarnation = Some(incarnation);
+        match (Process::start(&mut self.cx, host, incarnation), self.processes.get_mut(host)) {
             (Ok(process), Some(place)) => *place = Some(process),
             (Err(why), _) => {
-                self.ground.wrong(format!("server {host} does not start: {why}"));
+                self.cx.wrong(format!("server {host} does not start: {why}"));
                 self.broken = true;
             }
             _ => {}
@@ -365,38 +367,39 @@ impl World {
     /// Ends a host's process and schedules a restart.
     pub(super) fn die(&mut self, host: HostNumber) {
         let Some(mut process) = self.processes.get_mut(host).and_then(Option::take) else { return };
-        process.end(&mut self.ground);
-        let now = self.ground.now;
-        self.ground.site(host).disk_fails = false;
-        self.ground.site(host).life = None;
-        if let Some(life) = self.ground.history.lives.get_mut(process.life) {
-            life.ended = Some(now);
+        process.end(&mut self.cx);
+        let now = self.cx.now;
+        self.cx.host(host).disk_fails = false;
+        self.cx.host(host).incarnation = None;
+        if let Some(incarnation) = self.cx.history.incarnations.get_mut(process.incarnation) {
+            incarnation.ended = Some(now);
         }
         // The relay's unit starts an agent again after a second.
-        let longest = Duration::from_secs(if self.ground.history.machines.on_host(host).is_some() { 1 } else { 3 });
-        let wait = Duration::from_millis(20) + self.ground.rng.jitter(longest);
-        self.ground.record_fault(wait);
-        self.ground.after(wait, Event::Nemesis(host, Nemesis::Start));
+        let longest = Duration::from_secs(if self.cx.history.machines.on_host(host).is_some() { 1 } else { 3 });
+        let wait = Duration::from_millis(20) + self.cx.rng.jitter(longest);
+        self.cx.record_fault(wait);
+        self.cx.after(wait, Event::Nemesis(host, Nemesis::Start));
     }
 
     /// Ends the processes that have asked to exit.
     fn reap_exited(&mut self) {
-        let asks = |process: &Process| Some((process.exit?, process.site, process.life));
+        let asks = |process: &Process| Some((process.exit?, process.host, process.incarnation));
         let request: Vec<(u8, HostNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
-        for (status, host, life) in request {
+        for (status, host, incarnation) in request {
             self.clear_timer_cache(Some(host));
-            self.ground.note(&format!("server {host}: exit {status}"));
-            let stopping = self.ground.history.lives.get(life).is_some_and(|life| life.stopping.is_some());
+            self.cx.note(&format!("server {host}: exit {status}"));
+            let stopping =
+                self.cx.history.incarnations.get(incarnation).is_some_and(|incarnation| incarnation.stopping.is_some());
             if status == 0 && !stopping {
-                self.ground.wrong("the server ended without being asked".to_owned());
+                self.cx.wrong("the server ended without being asked".to_owned());
             }
             self.die(host);
         }
     }
 
     fn finish(mut self, is_at_rest: bool) -> Report {
-        if self.ground.trace.steps() > self.ground.options.max_steps() {
-            self.ground.wrong("the world does not come to rest".to_owned());
+        if self.cx.trace.steps() > self.cx.options.max_steps() {
+            self.cx.wrong("the world does not come to rest".to_owned());
         }
         if is_at_rest && !self.broken {
             self.check_final_state();
@@ -404,23 +407,23 @@ impl World {
         if !self.broken {
             self.check_formed(is_at_rest);
         }
-        let now = self.ground.now;
-        for operation in 0..self.ground.history.operations.len() {
-            self.ground.history.end(operation, now, Outcome::Unknown);
+        let now = self.cx.now;
+        for operation in 0..self.cx.history.operations.len() {
+            self.cx.history.end(operation, now, Outcome::Unknown);
         }
-        let mut violations = std::mem::take(&mut self.ground.history.wrongs);
-        if self.ground.options.loses_log {
-            violations.extend(check::fences::check(&self.ground.history));
+        let mut violations = std::mem::take(&mut self.cx.history.violations);
+        if self.cx.options.loses_log {
+            violations.extend(check::fences::check(&self.cx.history));
         } else if !self.broken {
-            violations.extend(check::all(&self.ground.history, &self.ground.truth, now));
+            violations.extend(check::all(&self.cx.history, &self.cx.oracle, now));
         }
-        Report::of(self.ground, violations)
+        Report::of(self.cx, violations)
     }
 }
 
 /// Completes a TCP handshake, or retries it later if either direction is cut.
 fn accept(cx: &mut SimContext, process: Option<&mut Process>, link: LinkId) {
-    let Some((from, to)) = cx.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
+    let Some((from, to)) = cx.network.link(link).map(|link| (link.from, Party::Host(link.to))) else { return };
     if cx.network.is_apart(from, to) {
         return cx.after(Duration::from_secs(1), Event::Net(NetEvent::Accept(link)));
     }

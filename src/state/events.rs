@@ -126,9 +126,9 @@ impl Payload {
         /// Size up to which items cost less than a copy of their variable.
         const SMALL_BYTES: usize = 256;
         if let Payload::Variable(var, _) = self
-            && var.sealed.as_ref().is_some_and(|sealed| sealed.bytes.0.len() > SMALL_BYTES)
+            && var.encrypted.as_ref().is_some_and(|encrypted| encrypted.bytes.0.len() > SMALL_BYTES)
         {
-            Arc::make_mut(var).sealed = None;
+            Arc::make_mut(var).encrypted = None;
         }
     }
 
@@ -137,7 +137,7 @@ impl Payload {
         match self {
             Payload::Node(node) => node.held_bytes(),
             // The variable's items are freed with the last that shares them.
-            Payload::Variable(var, _) => 512 + var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len()),
+            Payload::Variable(var, _) => 512 + var.encrypted.as_ref().map_or(0, |encrypted| encrypted.bytes.0.len()),
             Payload::Token(token) => 1024 + token.weight(),
             Payload::Policy(policy) => 1024 + policy.weight(),
             Payload::Service(instance) => 512 + instance.tag_bytes() + instance.weight(),

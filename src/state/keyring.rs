@@ -164,7 +164,7 @@ impl State {
 
     /// Returns whether the recovery key is encrypted under this key. The leader moves it to each new key.
     pub(crate) fn is_recovery_key_under(&self, key_id: &str) -> bool {
-        self.recovery().is_some_and(|it| *it.sealed.key_id == *key_id)
+        self.recovery().is_some_and(|it| *it.encrypted.key_id == *key_id)
     }
 
     /// Returns whether the keyring has this key.

@@ -121,7 +121,7 @@ pub fn run_if_child() {
     let clock = SystemClock::start();
     let replica =
         RaftReplica::new(ReplicaId(1), 1, limits(), dir.recovered, Some(vec![ReplicaId(1)]), clock.now()).unwrap();
-    let current_state = Arc::new(ArcSwap::new(replica.root().clone()));
+    let current_state = Arc::new(ArcSwap::new(replica.state().clone()));
     let (commands, receiver) = crossbeam_channel::bounded(16);
     let (sender, notices) = crossbeam_channel::bounded(16);
     let snapshots = dir.snapshots;
@@ -133,7 +133,7 @@ pub fn run_if_child() {
         write_snapshot: Arc::new(move |meta, state| snapshots.write(meta, state)),
         commands: receiver,
         inputs: crossbeam_channel::never(),
-        root: current_state.clone(),
+        state: current_state.clone(),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(clock),

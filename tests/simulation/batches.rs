@@ -50,7 +50,7 @@ fn a_call_whose_audit_sync_fails_is_answered() {
     let mut refusals = 0;
     for seed in seeds(4) {
         let report = run(Options { enforces_audit: true, ..calm(seed) });
-        assert!(report.wrongs.is_empty(), "seed {seed}: {:?}", report.wrongs);
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
         refusals += report.log.iter().filter(|line| line.contains("audit.enforce")).count();
     }
     assert!(refusals > 0 || seeds(4).count() < 4);

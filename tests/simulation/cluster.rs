@@ -10,7 +10,7 @@ use crate::rig::{Worlds, run_briefly, try_few_seeds};
 const CLUSTER: Worlds = Worlds {
     seeds: 50,
     of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links().sometimes_on_a_bad_day(),
-    with_mutant: Options::planted,
+    with_mutant: Options::with_mutant,
 };
 
 #[test]
@@ -37,7 +37,7 @@ fn all_is_well_in_odd_seeds() {
 fn a_new_server_does_not_fill_its_disk_with_the_log() {
     for seed in [1_798_290_000_006, 1_798_290_000_036] {
         let report = World::new(Options::cluster(seed).sometimes_on_small_disks()).run();
-        assert!(report.wrongs.is_empty(), "seed {seed}: {}", report.wrongs.join("\n"));
+        assert!(report.violations.is_empty(), "seed {seed}: {}", report.violations.join("\n"));
     }
 }
 
@@ -56,7 +56,7 @@ fn a_hundred_leaders_lose_nothing() {
     let busy = std::time::Duration::from_secs(110);
     let calm = Options { nemeses: 0, spares: 0, lockers: 2, keepers: 2, sessions: 1, ..Options::cluster(7) };
     let report = World::new(Options { busy, drill: Some(Scenario::FlipFlop), ..calm }).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
     assert!(report.reigns >= 100, "{} leaderships", report.reigns);
     assert_eq!(report.unknown, 0);
     println!("{} leaderships, {} answered, {} in sessions", report.reigns, report.answered, report.stamped);
@@ -126,6 +126,6 @@ fn lost_event_is_caught() {
 #[test]
 #[ignore = "needs an optimized build"]
 fn calls_streams_and_stops_that_take_too_long_are_caught() {
-    Worlds { with_mutant: |seed, mutant| Options::cluster(seed).planted_on_a_bad_day(mutant), ..CLUSTER }
+    Worlds { with_mutant: |seed, mutant| Options::cluster(seed).with_mutant_on_a_bad_day(mutant), ..CLUSTER }
         .catch_delays("server");
 }

@@ -51,5 +51,5 @@ fn a_query_that_stays_silent_in_a_partition_is_caught() {
 #[ignore = "needs an optimized build"]
 fn a_leader_that_is_not_ready_answers_forwarded_stale_reads() {
     let report = World::new(Options::with_consul(1_798_606_303_015)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
 }

@@ -24,10 +24,10 @@ fn live_with_failing_syncs(options: Options) -> Report {
     let mut world = World::new(options);
     let mut at = Instant::ZERO + EVERY;
     while at < Instant::ZERO + busy {
-        let host = world.ground.rng.below(servers) as usize;
-        world.ground.queue.push(at, Event::Nemesis(host, Nemesis::FailDisk));
-        let wait = Duration::from_millis(100) + world.ground.rng.jitter(EVERY);
-        world.ground.queue.push(at + wait, Event::Nemesis(host, Nemesis::CutPower));
+        let host = world.cx.rng.below(servers) as usize;
+        world.cx.queue.push(at, Event::Nemesis(host, Nemesis::FailDisk));
+        let wait = Duration::from_millis(100) + world.cx.rng.jitter(EVERY);
+        world.cx.queue.push(at + wait, Event::Nemesis(host, Nemesis::CutPower));
         at += EVERY;
     }
     world.run()
@@ -68,6 +68,9 @@ fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged(
 fn replica_that_acknowledges_unsynced_entries_is_caught() {
     until_caught("TrustMemory", 100, |seed| {
         let options = Options { fault: Some(Mutant::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
-        live_with_failing_syncs(options).wrongs.into_iter().find(|violation| violation.contains(" vouches for entry "))
+        live_with_failing_syncs(options)
+            .violations
+            .into_iter()
+            .find(|violation| violation.contains(" vouches for entry "))
     });
 }

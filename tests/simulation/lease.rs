@@ -9,7 +9,7 @@ use crate::rig::{Worlds, run_briefly, try_few_seeds};
 const LEASE: Worlds = Worlds {
     seeds: 60,
     of: |seed| Options::with_database(seed).sometimes_on_a_bad_day(),
-    with_mutant: Options::planted_in_database,
+    with_mutant: Options::with_mutant_in_database,
 };
 
 #[test]
@@ -49,7 +49,7 @@ mutants! {
 #[ignore = "needs an optimized build"]
 fn no_event_is_skipped_silently_after_a_snapshot() {
     let report = World::new(Options::with_database(1_798_200_185_702)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
 }
 
 /// The database loses the end of its log, by a promotion or otherwise.

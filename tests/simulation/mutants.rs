@@ -5,7 +5,7 @@ use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 
-const ONE: Worlds = Worlds { seeds: 0, of: Options::from_seed, with_mutant: Options::planted_in_one };
+const ONE: Worlds = Worlds { seeds: 0, of: Options::from_seed, with_mutant: Options::with_mutant_in_one };
 
 mutants! {
     ONE, all of Mutant::ALL;
@@ -14,7 +14,7 @@ mutants! {
     lost_wake_up_is_caught: DropWakeUp;
     lost_watch_key_is_caught: LoseTouchedKey;
     write_proposed_twice_is_caught: ProposeTwice;
-    read_of_an_old_state_is_caught: OldRoot;
+    read_of_an_old_state_is_caught: OldState;
     notice_before_state_publication_is_caught: NotifyBeforePublish;
     timer_following_the_wall_clock_is_caught: SkewedTimers;
     accepted_torn_record_is_caught: ForgetTornTail;

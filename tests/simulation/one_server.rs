@@ -17,7 +17,7 @@ use crate::rig::{Worlds, run, try_few_seeds};
 const ONE: Worlds = Worlds {
     seeds: 100,
     of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
-    with_mutant: Options::planted_in_one,
+    with_mutant: Options::with_mutant_in_one,
 };
 
 #[test]
@@ -54,12 +54,12 @@ fn long_stall_marks_no_node_down() {
         let calm = Options { nemeses: 0, bad_wires: 0, busy: seconds(70), nodes: 5, ..Options::from_seed(seed) };
         let mut world = World::new(calm);
         world.run_until(Instant::ZERO + seconds(10));
-        let stopped = world.ground.now;
-        world.ground.queue.push(stopped, Event::Nemesis(0, Nemesis::Pause(seconds(45))));
+        let stopped = world.cx.now;
+        world.cx.queue.push(stopped, Event::Nemesis(0, Nemesis::Pause(seconds(45))));
         world.run_until(stopped + seconds(58));
-        for operation in world.ground.history.operations.iter().filter(|one| one.returned >= stopped + seconds(45)) {
+        for operation in world.cx.history.operations.iter().filter(|one| one.returned >= stopped + seconds(45)) {
             beats += usize::from(matches!(operation.outcome, Outcome::Done(Reply::Heard(..))));
-            marked += usize::from(matches!(operation.asked, Request::Expire { .. }));
+            marked += usize::from(matches!(operation.request, Request::Expire { .. }));
         }
     }
     assert!(beats > 100, "{beats}");
@@ -75,10 +75,10 @@ fn log_recovers_from_a_power_cut_at_any_byte_of_the_last_record() {
         let mut world = World::new(Options { nemeses: 0, ..Options::from_seed(seed) });
         for _ in 0..4 {
             // Somewhat later, until a record is written that is not synced.
-            world.run_until(world.ground.now + std::time::Duration::from_secs(3));
-            let at_rest = |world: &World| world.ground.sites[0].disk.len() == world.ground.sites[0].disk.synced();
+            world.run_until(world.cx.now + std::time::Duration::from_secs(3));
+            let at_rest = |world: &World| world.cx.hosts[0].disk.len() == world.cx.hosts[0].disk.synced();
             while at_rest(&world) && world.step() {}
-            let (disk, log, oracle) = (&world.ground.sites[0].disk, &world.ground.sites[0].log, &world.ground.truth);
+            let (disk, log, oracle) = (&world.cx.hosts[0].disk, &world.cx.hosts[0].log, &world.cx.oracle);
             let cut_at = |offset| {
                 let mut cut = disk.clone();
                 let recovered = cut.crash(offset).unwrap();
@@ -139,7 +139,7 @@ fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recover
         }
     }
     assert!(replica.leadership().ready, "{what}: does not lead");
-    assert_eq!(replica.root().digest(), left.replay_to(u64::MAX).digest(), "{what}: another state");
+    assert_eq!(replica.state().digest(), left.replay_to(u64::MAX).digest(), "{what}: another state");
     // And so does the next one.
     let again = disk.recover().unwrap_or_else(|why| panic!("{what}: then {why}"));
     assert_eq!(left.recover(&again), Ok(()), "{what}");

@@ -8,7 +8,7 @@ use crate::rig::{Worlds, run, run_briefly, seeds, try_all, try_few_seeds};
 const RELAYED: Worlds = Worlds {
     seeds: 60,
     of: |seed| Options::relayed(seed).sometimes_on_a_bad_day(),
-    with_mutant: Options::planted_behind_a_relay,
+    with_mutant: Options::with_mutant_behind_a_relay,
 };
 
 #[test]
@@ -42,7 +42,7 @@ fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
     for (seed, scenario) in (0..12).zip(scenarios.into_iter().cycle()) {
         let calm = Options { nemeses: 0, bad_wires: 0, keepers: 2, ..Options::relayed(seed) };
         let report = World::new(Options { drill: Some(scenario), ..calm }).run();
-        assert!(report.wrongs.is_empty(), "{scenario:?}: {}", report.wrongs.join("\n"));
+        assert!(report.violations.is_empty(), "{scenario:?}: {}", report.violations.join("\n"));
         println!("{scenario:?}: {} answered, {} leaderships", report.answered, report.reigns);
         assert_eq!((report.unknown, report.lost), (0, 0), "{seed} {scenario:?}: {}", report.unsure.join("\n"));
     }
@@ -56,7 +56,7 @@ fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
     for seed in 0..6 {
         let calm = Options { nemeses: 0, bad_wires: 0, others: 4, keep_log: true, ..Options::relayed(seed) };
         let report = World::new(Options { drill: Some(Scenario::FailingTargets), ..calm }).run();
-        assert!(report.wrongs.is_empty(), "{seed}: {}", report.wrongs.join("\n"));
+        assert!(report.violations.is_empty(), "{seed}: {}", report.violations.join("\n"));
         let count = |kind: &str| report.injected.get(kind).copied().unwrap_or(0);
         assert!(count("connections closed by a proxy") <= 30 * count("targets that close"), "{:?}", report.injected);
         lines.extend(report.log.into_iter().filter(|line| line.contains("kind=stream")));
@@ -70,7 +70,7 @@ fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
 #[test]
 #[ignore = "needs an optimized build"]
 fn relay_that_moves_between_healthy_servers_answers_every_call() {
-    let of = |seed| Options { fault: None, ..Options::planted_behind_a_relay(seed, Mutant::LoseWhileMoving) };
+    let of = |seed| Options { fault: None, ..Options::with_mutant_behind_a_relay(seed, Mutant::LoseWhileMoving) };
     try_all(seeds(4), of, run, |report| assert!(report.injected.contains_key("relay moves")));
 }
 
@@ -95,7 +95,7 @@ fn write_restamped_by_a_relay_is_caught() {
 #[ignore = "needs an optimized build"]
 fn a_relay_keeps_its_leader_after_noise_on_its_port() {
     let report = World::new(Options::relayed(1_798_200_185_269)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
 }
 
 // The first copy of a heartbeat that the relay had repeated reaches the next leader, and ends its failover TTL.
@@ -103,12 +103,12 @@ fn a_relay_keeps_its_leader_after_noise_on_its_port() {
 #[ignore = "needs an optimized build"]
 fn a_late_copy_of_a_heartbeat_counts_as_the_first_at_a_new_leader() {
     let report = World::new(Options::relayed(1_798_607_374_005)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
 }
 
 #[test]
 #[ignore = "needs an optimized build"]
 fn calls_streams_and_stops_that_take_too_long_are_caught() {
-    Worlds { with_mutant: |seed, mutant| Options::relayed(seed).planted_on_a_bad_day(mutant), ..RELAYED }
+    Worlds { with_mutant: |seed, mutant| Options::relayed(seed).with_mutant_on_a_bad_day(mutant), ..RELAYED }
         .catch_delays("relay");
 }

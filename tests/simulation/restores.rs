@@ -32,7 +32,11 @@ fn all_is_well_in_odd_seeds() {
 fn restores_succeed_on_both_engines_and_through_a_relay() {
     for seed in 0..3 {
         let report = World::new(Options { nemeses: 0, drill: None, ..Options::with_restores(seed) }).run();
-        assert!(report.injected.contains_key("restores") && report.wrongs.is_empty(), "{seed}: {:?}", report.wrongs);
+        assert!(
+            report.injected.contains_key("restores") && report.violations.is_empty(),
+            "{seed}: {:?}",
+            report.violations
+        );
     }
 }
 

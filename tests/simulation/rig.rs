@@ -34,7 +34,7 @@ struct Sum {
     answered: usize,
     entries: u64,
     documents: usize,
-    lives: usize,
+    incarnations: usize,
     reigns: usize,
     stamped: usize,
     sessions: usize,
@@ -52,7 +52,7 @@ impl Sum {
             answered: 0,
             entries: 0,
             documents: 0,
-            lives: 0,
+            incarnations: 0,
             reigns: 0,
             stamped: 0,
             sessions: 0,
@@ -69,7 +69,7 @@ impl Sum {
         self.answered += more.answered;
         self.entries += more.entries;
         self.documents += more.documents;
-        self.lives += more.lives;
+        self.incarnations += more.incarnations;
         self.reigns += more.reigns;
         self.stamped += more.stamped;
         self.sessions += more.sessions;
@@ -84,9 +84,20 @@ impl Sum {
     fn print(&self, what: &str) {
         let hours = self.time.as_secs_f64() / 3600.0;
         let Sum {
-            seeds, answered, entries, documents, lives, reigns, stamped, sessions, unknown, hurried, lost, ..
+            seeds,
+            answered,
+            entries,
+            documents,
+            incarnations,
+            reigns,
+            stamped,
+            sessions,
+            unknown,
+            hurried,
+            lost,
+            ..
         } = self;
-        println!("{what}: seeds {seeds}, virtual hours {hours:.1}, processes {lives}, leaderships {reigns}");
+        println!("{what}: seeds {seeds}, virtual hours {hours:.1}, processes {incarnations}, leaderships {reigns}");
         println!("{what}: answered {answered}, entries {entries}, documents {documents}");
         println!(
             "{what}: in {sessions} sessions {stamped} writes answered; of others {unknown} unknown ({hurried} soon), {lost} lost"
@@ -97,7 +108,7 @@ impl Sum {
 
 impl From<Report> for Sum {
     fn from(report: Report) -> Sum {
-        let Report { time, answered, entries, documents, lives, reigns, injected, .. } = report;
+        let Report { time, answered, entries, documents, incarnations, reigns, injected, .. } = report;
         let Report { stamped, sessions, unknown, hurried, lost, .. } = report;
         let seeds = 1;
         Sum {
@@ -106,7 +117,7 @@ impl From<Report> for Sum {
             answered,
             entries,
             documents,
-            lives,
+            incarnations,
             reigns,
             stamped,
             sessions,
@@ -150,11 +161,11 @@ pub fn try_all(
         let outcome = catch_unwind(|| run(Options { keep_log, ..of(seed) }));
         outcome.iter().flat_map(|report| &report.log).for_each(|line| println!("{line}"));
         let violations = match outcome {
-            Ok(report) if report.wrongs.is_empty() => {
+            Ok(report) if report.violations.is_empty() => {
                 passed(report);
                 continue;
             }
-            Ok(report) => report.wrongs.join("\n"),
+            Ok(report) => report.violations.join("\n"),
             Err(_) => "the world panicked".to_owned(),
         };
         println!("\nseed {seed} failed: {violations}");
@@ -193,7 +204,8 @@ impl Worlds {
         try_all(seeds, self.of, run, |report| sum.add(&report.into()));
         sum.print("here");
         // The worlds are not empty. A few of them may be, by chance.
-        let is_busy = sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.lives > 10 && sum.reigns > 3;
+        let is_busy =
+            sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.incarnations > 10 && sum.reigns > 3;
         assert!(is_busy || sum.seeds < 20);
         let mut so_far = SO_FAR.lock().unwrap();
         so_far.add(&sum);
@@ -219,7 +231,7 @@ impl Worlds {
     pub fn catch(&self, mutant: Mutant) {
         until_caught(&format!("{mutant:?}"), MOST_SEEDS, |seed| {
             let report = run((self.with_mutant)(seed, mutant));
-            let shown = report.wrongs.into_iter().next()?;
+            let shown = report.violations.into_iter().next()?;
             let made = report.faults_done > 0 || !is_counted(mutant);
             assert!(made, "seed {seed} is wrong before the mutant takes effect: {shown}");
             Some(shown)
@@ -241,7 +253,8 @@ impl Worlds {
         for (nth, parts) in findings.iter().enumerate() {
             until_caught(&format!("{mutant:?}/{nth}"), limit, |seed| {
                 let report = reports.entry(seed).or_insert_with(|| run((self.with_mutant)(seed, mutant)));
-                let found = report.wrongs.iter().find(|violation| parts.iter().all(|part| violation.contains(part)));
+                let found =
+                    report.violations.iter().find(|violation| parts.iter().all(|part| violation.contains(part)));
                 found.filter(|_| report.faults_done > 0).cloned()
             });
         }

@@ -31,23 +31,23 @@ fn idle(usual: Options) -> Options {
 /// Runs the world until `find` returns something. Fails after `limit` of virtual time.
 #[track_caller]
 fn wait_for<T>(world: &mut World, what: &str, limit: Duration, find: impl Fn(&World) -> Option<T>) -> T {
-    let deadline = world.ground.now + limit;
+    let deadline = world.cx.now + limit;
     loop {
         if let Some(found) = find(world) {
             return found;
         }
-        assert!(world.ground.now < deadline && world.step(), "waited {limit:?} for {what}: {:#?}", world.ground.log);
+        assert!(world.cx.now < deadline && world.step(), "waited {limit:?} for {what}: {:#?}", world.cx.log);
     }
 }
 
 /// Runs the world until a request that satisfies `is` has ended, and returns the first.
 fn finished(world: &mut World, is: impl Fn(&Request) -> bool) -> Operation {
-    let has_ended = |one: &&Operation| is(&one.asked) && one.outcome != Outcome::Pending;
-    wait_for(world, "a reply", 15 * SECOND, |world| world.ground.history.operations.iter().find(has_ended).cloned())
+    let has_ended = |one: &&Operation| is(&one.request) && one.outcome != Outcome::Pending;
+    wait_for(world, "a reply", 15 * SECOND, |world| world.cx.history.operations.iter().find(has_ended).cloned())
 }
 
 fn applied_index(world: &World, host: usize) -> u64 {
-    world.process(host).unwrap().published_root().index().0
+    world.process(host).unwrap().published_state().index().0
 }
 
 fn with_full_follower(seed: u64) -> Options {
@@ -65,8 +65,8 @@ fn with_full_follower(seed: u64) -> Options {
 /// Returns a world in which a follower with a full disk has just rejoined, and needs a snapshot.
 fn leave_follower_behind(options: Options) -> World {
     let mut world = World::new(options);
-    world.ground.queue.push(Instant::ZERO + 15 * SECOND, Event::Cluster(ClusterNemesis::Part(vec![FULL_HOST])));
-    world.ground.queue.push(REJOINS_AT, Event::Cluster(ClusterNemesis::Mend));
+    world.cx.queue.push(Instant::ZERO + 15 * SECOND, Event::Cluster(ClusterNemesis::Part(vec![FULL_HOST])));
+    world.cx.queue.push(REJOINS_AT, Event::Cluster(ClusterNemesis::Mend));
     world.run_until(REJOINS_AT + 3 * SECOND);
     world
 }
@@ -76,7 +76,7 @@ fn leave_follower_behind(options: Options) -> World {
 fn follower_that_is_behind_forwards_a_consistent_read() {
     let script = |options| {
         let mut world = leave_follower_behind(options);
-        let committed = world.ground.truth.last();
+        let committed = world.cx.oracle.last();
         let request = Request::Var(VarRequest::Read { path: 0, min: 0, wait_nanos: 0, consistent: true });
         world.administer(request.clone(), Some(FULL_HOST));
         let read = finished(&mut world, |one| *one == request);
@@ -93,8 +93,8 @@ fn follower_gets_a_snapshot_soon_after_its_disk_has_space() {
     let script = |options| {
         let mut world = leave_follower_behind(options);
         world.run_until(FREED_AT);
-        let installs = |world: &World| world.ground.injected.get("snapshots installed").copied();
-        let (before, committed) = (installs(&world), world.ground.truth.last());
+        let installs = |world: &World| world.cx.injected.get("snapshots installed").copied();
+        let (before, committed) = (installs(&world), world.cx.oracle.last());
         let caught_up = |world: &World| (applied_index(world, FULL_HOST) >= committed).then_some(());
         wait_for(&mut world, "the follower to catch up", 15 * SECOND, caught_up);
         assert!(installs(&world) > before, "the follower needed no snapshot");
@@ -110,7 +110,7 @@ fn node_drained_as_its_ttl_expires_goes_down_promptly() {
     let script = |options| {
         let mut world = World::new(options);
         let drain_at = wait_for(&mut world, "a registration", 15 * SECOND, |world| {
-            world.ground.history.operations.iter().find_map(|one| match one.outcome {
+            world.cx.history.operations.iter().find_map(|one| match one.outcome {
                 Outcome::Done(Reply::Heard(_, ttl)) => {
                     Some(one.returned + (Duration::from_nanos(ttl) + GRACE - SECOND / 2))
                 }
@@ -119,15 +119,15 @@ fn node_drained_as_its_ttl_expires_goes_down_promptly() {
         });
         world.run_until(drain_at);
         // Slow syncs keep the drain uncommitted until the TTL has expired.
-        world.ground.options.sync_delays = vec![SECOND * 3 / 4; 3];
-        let nonce = world.ground.nonce();
-        world.administer(Request::Drain { node: 0, nonce }, world.ground.watch.leader());
+        world.cx.options.sync_delays = vec![SECOND * 3 / 4; 3];
+        let nonce = world.cx.nonce();
+        world.administer(Request::Drain { node: 0, nonce }, world.cx.watch.leader());
         let drain = finished(&mut world, |one| matches!(one, Request::Drain { .. }));
-        world.ground.options.sync_delays.clear();
+        world.cx.options.sync_delays.clear();
         let expiry = finished(&mut world, |one| matches!(one, Request::Expire { .. }));
         assert!((drain.invoked..drain.returned).contains(&expiry.invoked), "{drain:?} {expiry:?}");
         wait_for(&mut world, "the node to be down", 5 * SECOND, |world| {
-            let status = world.process(0)?.published_root().node(&world.ground.fleet[0].id)?.status;
+            let status = world.process(0)?.published_state().node(&world.cx.fleet[0].id)?.status;
             (status == NodeStatus::Down).then_some(())
         });
         world.run()
@@ -141,12 +141,12 @@ fn only_member_is_not_retired_while_another_server_waits_to_join() {
     let of = |seed| Options { servers: 2, ..idle(Options::with_database(seed)) };
     let script = |options| {
         let mut world = World::new(options);
-        world.ground.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Part(vec![0])));
+        world.cx.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Part(vec![0])));
         world.run_until(Instant::ZERO + 5 * SECOND);
-        let leader = world.ground.watch.leader().unwrap();
-        assert!(world.ground.sites[1 - leader].signing_keys.is_empty(), "the other server has joined");
-        world.ground.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Retire(leader)));
-        world.ground.after(SECOND, Event::Cluster(ClusterNemesis::Mend));
+        let leader = world.cx.watch.leader().unwrap();
+        assert!(world.cx.hosts[1 - leader].signing_keys.is_empty(), "the other server has joined");
+        world.cx.after(Duration::ZERO, Event::Cluster(ClusterNemesis::Retire(leader)));
+        world.cx.after(SECOND, Event::Cluster(ClusterNemesis::Mend));
         world.run()
     };
     try_all(seeds(2), of, script, drop);

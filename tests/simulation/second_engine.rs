@@ -6,7 +6,7 @@ use holdfast::internal::sim::{Options, World};
 
 use crate::rig::{Worlds, run, try_few_seeds};
 
-const SECOND: Worlds = Worlds { seeds: 100, of: world, with_mutant: Options::planted_in_one };
+const SECOND: Worlds = Worlds { seeds: 100, of: world, with_mutant: Options::with_mutant_in_one };
 
 fn world(seed: u64) -> Options {
     Options { engine: Engine::Memory, ..Options::from_seed(seed) }
@@ -34,5 +34,5 @@ fn all_is_well_in_odd_seeds() {
 #[ignore = "needs an optimized build"]
 fn a_read_may_be_answered_by_the_successor_of_a_paused_process() {
     let report = World::new(world(1_798_840_975_006)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
 }

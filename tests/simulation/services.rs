@@ -42,7 +42,7 @@ fn a_seed_replays() {
 #[ignore = "needs an optimized build"]
 fn programs_use_every_request_and_dns_answers() {
     let report = World::new(Options::with_services(1)).run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
     for kind in ["registrations", "deregistrations", "renewals of TTLs", "failures reported", "DNS answers"] {
         assert!(report.injected.contains_key(kind), "no {kind}: {:?}", report.injected);
     }
@@ -155,7 +155,7 @@ fn a_stream_that_misses_a_change_is_caught() {
 #[ignore = "needs an optimized build"]
 fn calls_streams_and_stops_that_take_too_long_are_caught() {
     Worlds {
-        with_mutant: |seed, mutant| Options::with_services(7 * seed + 2).planted_on_a_bad_day(mutant),
+        with_mutant: |seed, mutant| Options::with_services(7 * seed + 2).with_mutant_on_a_bad_day(mutant),
         ..SERVICES
     }
     .catch_delays("relay");

@@ -19,10 +19,10 @@ fn large_transactions_cause_no_election(bits_per_second: u64, round_trip: Durati
         ..sound
     });
     while world.step() {}
-    let large = world.ground.history.operations.iter().filter(|one| format!("{:?}", one.asked).contains("Txn"));
+    let large = world.cx.history.operations.iter().filter(|one| format!("{:?}", one.request).contains("Txn"));
     let outcomes: Vec<Outcome> = large.map(|one| one.outcome.clone()).take(3).collect();
     let report = world.run();
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
     assert_eq!(report.reigns, 1, "an election");
     assert!(matches!(outcomes[..], [Outcome::Done(_), Outcome::Done(_)]), "{outcomes:?}");
 }

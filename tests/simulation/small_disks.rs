@@ -38,7 +38,7 @@ fn full_disks_refuse_writes_and_nothing_is_wrong() {
 fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
     for key_writers in [13, 25] {
         let report = run(Options { key_writers, ..Options::with_consul(899_441_347_535) });
-        assert!(report.wrongs.is_empty(), "{key_writers}: {}", report.wrongs.join("\n"));
+        assert!(report.violations.is_empty(), "{key_writers}: {}", report.violations.join("\n"));
     }
 }
 
@@ -58,9 +58,9 @@ fn appends_that_wait_for_a_slow_sync_are_not_written_to_a_disk_that_has_filled()
     let script = |options| {
         let mut world = World::new(options);
         world.run_until(at(4));
-        world.ground.options.sync_delays = [0, 0, 8].map(Duration::from_secs).to_vec();
+        world.cx.options.sync_delays = [0, 0, 8].map(Duration::from_secs).to_vec();
         world.run_until(at(10));
-        world.ground.options.sync_delays.clear();
+        world.cx.options.sync_delays.clear();
         world.run()
     };
     try_all(seeds(4), of, script, drop);

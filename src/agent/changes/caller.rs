@@ -3,7 +3,7 @@
 use crate::agent::machine::Agent;
 use crate::base::service::Definition;
 use crate::state::acl::rules::published_by_rules;
-use crate::wire::body::registration::{ServiceRights, action, token_digest};
+use crate::wire::body::registration::{ServicePermissions, action, token_digest};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 use super::edits;
@@ -52,7 +52,10 @@ impl ProgramCall {
     /// checks stay its own when it is replaced.
     pub(super) fn registrant(&self, agent: &Agent) -> &str {
         let is_agent = self.request.is_token_lent || self.has_agents_token(agent);
-        self.rights.as_ref().filter(|rights| rights.has_acls && !is_agent).map_or("", |rights| &rights.accessor)
+        self.permissions
+            .as_ref()
+            .filter(|permissions| permissions.has_acls && !is_agent)
+            .map_or("", |permissions| &permissions.accessor)
     }
 
     /// Decides whether the caller may make its change to `old`, and take checks from `losers`. Returns `false` if the
@@ -73,7 +76,8 @@ impl ProgramCall {
         let mut names: Vec<String> = instances.map(|one| &one.name).chain(new_name).cloned().collect();
         names.sort_unstable();
         names.dedup();
-        let Some(rights) = self.rights.as_ref().filter(|_| names.iter().all(|name| self.request.names.contains(name)))
+        let Some(permissions) =
+            self.permissions.as_ref().filter(|_| names.iter().all(|name| self.request.names.contains(name)))
         else {
             // A refused token may have been revoked, and an empty one may be from the time before ACLs.
             let own = old.and_then(Definition::program);
@@ -81,31 +85,31 @@ impl ProgramCall {
             let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
             let is_own = losers.is_empty() && names.len() == usize::from(own.is_some());
             self.is_own = is_own && (self.peer.is_local || has_token);
-            (self.request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
+            (self.request.names, self.permissions, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
             // The token may have been deleted since the last publication. Renewals are too frequent to ask about.
             return Ok(self.is_own && (self.lacks_servers || self.request.action == action::SET_CHECK));
         };
-        self.accessor = Some(rights.accessor.clone());
-        if !rights.has_acls && !self.peer.is_local {
+        self.accessor = Some(permissions.accessor.clone());
+        if !permissions.has_acls && !self.peer.is_local {
             return Err(with_status(403, NOT_LOCAL));
         }
         let withdraws_configured =
             self.request.action != action::SET_CHECK && old.is_some_and(|it| it.program().is_none());
-        if !rights.has_acls && !self.peer.is_loopback && !self.peer.is_open && withdraws_configured {
+        if !permissions.has_acls && !self.peer.is_loopback && !self.peer.is_open && withdraws_configured {
             return Err(with_status(403, NOT_LOOPBACK));
         }
-        if let Some(name) = names.iter().find(|name| !rights.writable.contains(name)) {
+        if let Some(name) = names.iter().find(|name| !permissions.writable.contains(name)) {
             // The caller may not know the other names.
             let (name, whose) = match new_name == Some(name) {
                 true => (name.as_str(), ""),
                 false => ("NAME", ", for the name that this ID has now"),
             };
-            let place = if rights.is_consul_token { "" } else { " in consul.namespace" };
+            let place = if permissions.is_consul_token { "" } else { " in consul.namespace" };
             let rule = format!("service {name:?} {{ policy = \"write\" }}{place}{whose}");
             let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
             return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }
-        if let Some(obstacle) = rights.obstacle.clone().filter(|_| is_new) {
+        if let Some(obstacle) = permissions.obstacle.clone().filter(|_| is_new) {
             return Err(obstacle);
         }
         let node = old.iter().chain(losers).copied().find(|one| one.is_node());
@@ -116,44 +120,46 @@ impl ProgramCall {
     /// registered them, so the servers judge it each time.
     fn authorize_for_node(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
         let is_agent = self.has_agents_token(agent);
-        let Some(rights) = &self.rights else {
-            let open = agent.own_rights().filter(|own| !own.has_acls && !self.peer.has_acls);
+        let Some(permissions) = &self.permissions else {
+            let open = agent.own_permissions().filter(|own| !own.has_acls && !self.peer.has_acls);
             self.accessor = open.map(|own| own.accessor.clone());
             self.renews_own_check = self.request.action == action::SET_CHECK
                 && old.and_then(Definition::program).is_some_and(|own| self.has_token(&own.token.0));
             return Ok(open.is_some() && self.peer.is_loopback);
         };
-        self.accessor = Some(rights.accessor.clone());
+        self.accessor = Some(permissions.accessor.clone());
         let is_lent = self.request.is_token_lent;
         let mut checks = old.iter().flat_map(|node| &node.checks);
         let is_foreign = checks.any(|it| !it.registrant.is_empty() && edits::changes_node_check(&self.request, it));
-        match rights.has_acls {
-            _ if self.peer.is_open && rights.writes_node => Ok(true),
+        match permissions.has_acls {
+            _ if self.peer.is_open && permissions.writes_node => Ok(true),
             false if !self.peer.is_loopback => Err(with_status(403, NOT_LOOPBACK)),
-            true if (!is_agent || rights.is_consul_token || (is_lent && self.peer.is_open)) && !rights.writes_node => {
-                let need = match rights.is_consul_token {
+            true if (!is_agent || permissions.is_consul_token || (is_lent && self.peer.is_open))
+                && !permissions.writes_node =>
+            {
+                let need = match permissions.is_consul_token {
                     true => "the node's checks and maintenance need a rule that lets the token write this node",
                     false => "the node's checks and maintenance need the agent's token or node:write",
                 };
                 Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))
             }
             true if is_lent && !self.peer.is_loopback => Err(with_status(403, LENT_ELSEWHERE)),
-            true if is_foreign && (is_lent || !rights.writes_node) => Err(with_status(403, NOT_REGISTRANT)),
+            true if is_foreign && (is_lent || !permissions.writes_node) => Err(with_status(403, NOT_REGISTRANT)),
             _ => Ok(true),
         }
     }
 
     /// Returns the verdict that stands in for the servers' while none answers. The agent has one only for its own token,
     /// for everybody in a cluster without ACLs, and for the renewals of a node's check.
-    pub(super) fn remembered_rights(&self, agent: &Agent) -> Option<ServiceRights> {
-        let own = agent.own_rights()?;
+    pub(super) fn remembered_permissions(&self, agent: &Agent) -> Option<ServicePermissions> {
+        let own = agent.own_permissions()?;
         // A token that the servers do not know has no accessor.
         let is_known =
             if own.has_acls { self.has_agents_token(agent) && !own.accessor.is_empty() } else { !self.peer.has_acls };
         let writable = published_by_rules(&own.rules, &own.namespace, &self.request.names);
         // A list that lacked an instance would make its program believe that it is gone.
         let is_complete = writable.len() == self.request.names.len();
-        ((is_known || self.renews_own_check) && is_complete).then(|| ServiceRights {
+        ((is_known || self.renews_own_check) && is_complete).then(|| ServicePermissions {
             namespace: own.namespace.clone(),
             has_acls: own.has_acls,
             accessor: if is_known { own.accessor.clone() } else { String::new() },
@@ -164,7 +170,7 @@ impl ProgramCall {
             is_consul_token: false,
             is_drained: own.is_drained,
             obstacle: None,
-            ..ServiceRights::default()
+            ..ServicePermissions::default()
         })
     }
 }

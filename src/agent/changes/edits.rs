@@ -10,7 +10,7 @@ use crate::base::service::{
     REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
 };
 use crate::wire::body::registration::{
-    AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, TOKEN_BYTES_MAX, action,
+    AgentServiceRequest, RegisteredCheck, Registration, ServicePermissions, TOKEN_BYTES_MAX, action,
 };
 use crate::wire::class::with_status;
 
@@ -68,7 +68,7 @@ pub(super) fn check_reason(reason: &str) -> Result<(), String> {
 pub(super) fn apply(
     all: &mut Vec<Arc<Definition>>,
     request: &AgentServiceRequest,
-    rights: Option<&ServiceRights>,
+    permissions: Option<&ServicePermissions>,
     registrant: &str,
     machine: Machine<'_>,
 ) -> Result<(), String> {
@@ -76,7 +76,7 @@ pub(super) fn apply(
     let new = match &*request.action {
         action::DEREGISTER => None,
         action::REMOVE_CHECK if old.is_none() => None,
-        _ => Some(edited(old, request, rights, if request.id.is_empty() { registrant } else { "" }, machine)?),
+        _ => Some(edited(old, request, permissions, if request.id.is_empty() { registrant } else { "" }, machine)?),
     };
     let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
     let mut changed = all.clone();
@@ -108,7 +108,7 @@ pub(super) fn apply_over(
     draft: &mut Draft,
     (file, orders): (&Definition, &[Maintenance]),
     request: &AgentServiceRequest,
-    rights: Option<&ServiceRights>,
+    permissions: Option<&ServicePermissions>,
     machine: Machine<'_>,
 ) -> Result<(), String> {
     let mut all = draft.all.clone();
@@ -116,7 +116,7 @@ pub(super) fn apply_over(
     if is_first {
         let details = Program {
             token: Token(request.query.auth_token.clone()),
-            accessor: rights.map(|rights| rights.accessor.clone()).unwrap_or_default(),
+            accessor: permissions.map(|permissions| permissions.accessor.clone()).unwrap_or_default(),
             has_default_token: request.registration.has_default_token,
             ..file.details().cloned().unwrap_or_default()
         };
@@ -125,7 +125,7 @@ pub(super) fn apply_over(
         let checks = file.checks.iter().filter(|check| check.ttl().is_some()).cloned().chain(maintenance).collect();
         all.push(Arc::new(Definition { source: Source::Program(details), checks, ..file.clone() }));
     }
-    apply(&mut all, request, rights, "", machine)?;
+    apply(&mut all, request, permissions, "", machine)?;
     let kept_checks = is_first || draft.files.overridden.get(&request.id) != Some(&false);
     let keeps_checks = kept_checks && !(request.action == action::REGISTER && request.is_on);
     let count = |new: &Definition| {
@@ -159,7 +159,7 @@ fn check_limits(all: &[Arc<Definition>], (configured, of_files): (usize, Usage))
 fn edited(
     old: Option<&Definition>,
     request: &AgentServiceRequest,
-    rights: Option<&ServiceRights>,
+    permissions: Option<&ServicePermissions>,
     registrant: &str,
     machine: Machine<'_>,
 ) -> Result<Definition, String> {
@@ -171,7 +171,7 @@ fn edited(
     let mut maintenance = checks.pop_if(|check| check.is_maintenance());
     let is_new = request.action == action::REGISTER;
     let mut new = match old {
-        _ if is_new || id.is_empty() => owned_by_caller(old, request, rights),
+        _ if is_new || id.is_empty() => owned_by_caller(old, request, permissions),
         Some(old) => old.clone(),
         None if request.action == action::ADD_CHECK => {
             return Err(invalid(format_args!("ServiceID {id:?} does not exist")));
@@ -215,11 +215,11 @@ fn edited(
 fn owned_by_caller(
     old: Option<&Definition>,
     request: &AgentServiceRequest,
-    rights: Option<&ServiceRights>,
+    permissions: Option<&ServicePermissions>,
 ) -> Definition {
     let before = old.and_then(Definition::program);
-    let (namespace, accessor) = match rights {
-        Some(rights) => (Some(&rights.namespace), Some(&rights.accessor)),
+    let (namespace, accessor) = match permissions {
+        Some(permissions) => (Some(&permissions.namespace), Some(&permissions.accessor)),
         None => (old.map(|old| &old.namespace), before.map(|program| &program.accessor)),
     };
     let mut given = Registration {

@@ -9,7 +9,7 @@ use crate::agent::formats::{definition_of, registration_of};
 use crate::agent::io::{Registrations, SavedTtl};
 use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, OUTPUT_BYTES_MAX, Usage};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServicePermissions, action};
 use crate::wire::class::split_status;
 
 /// The registrations of Consul's agent. There is no `Debug`, because they contain tokens.
@@ -146,10 +146,10 @@ impl Handover {
     ) -> Result<(), String> {
         let Registration { id, namespace, token, accessor, .. } = one.clone();
         let machine = edits::Machine { name, configured: (configured.len(), configured.iter().map(Usage::of).sum()) };
-        let rights = ServiceRights { namespace, accessor, ..ServiceRights::default() };
+        let permissions = ServicePermissions { namespace, accessor, ..ServicePermissions::default() };
         let registrant = if id.is_empty() { one.maintenance_registrant.as_str() } else { "" };
         let file = configured.iter().find(|file| file.registered_id() == Some(&id));
-        let file = file.map(|file| Definition { namespace: rights.namespace.clone(), ..file.clone() });
+        let file = file.map(|file| Definition { namespace: permissions.namespace.clone(), ..file.clone() });
         let mut request = AgentServiceRequest {
             action: if one.name.is_empty() { action::ADD_CHECK } else { action::REGISTER }.to_owned(),
             id,
@@ -170,8 +170,8 @@ impl Handover {
         };
         match &file {
             _ if !is_new => {}
-            Some(file) => edits::apply_over(draft, (file, &[]), &request, Some(&rights), machine)?,
-            None => edits::apply(&mut draft.all, &request, Some(&rights), registrant, machine)?,
+            Some(file) => edits::apply_over(draft, (file, &[]), &request, Some(&permissions), machine)?,
+            None => edits::apply(&mut draft.all, &request, Some(&permissions), registrant, machine)?,
         }
         let Some(reason) = one.maintenance.clone() else { return Ok(()) };
         let registration = Registration::default();
@@ -183,7 +183,7 @@ impl Handover {
             ..request
         };
         let Some(file) = file.filter(|_| edits::target(&draft.all, &request).is_none()) else {
-            return edits::apply(&mut draft.all, &request, Some(&rights), registrant, machine);
+            return edits::apply(&mut draft.all, &request, Some(&permissions), registrant, machine);
         };
         if !orders.iter().any(|order| order.is_of_program && order.covers(&file)) {
             let (Definition { namespace, name, port, .. }, id) = (file, Some(request.id));

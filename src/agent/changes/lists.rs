@@ -12,7 +12,7 @@ use crate::api::service::catalog::InstanceRow;
 use crate::api::service::checks::{CheckRow, Owner};
 use crate::base::service::{CheckStatus, Definition, Program};
 use crate::state::service::DRAINED;
-use crate::wire::body::registration::{AgentServiceRequest, CONTENT_HASH, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, CONTENT_HASH, ServicePermissions, action};
 use crate::wire::class::with_status;
 use crate::wire::entry::check::{CheckRecord, kind};
 use crate::wire::entry::service::InstanceDetails;
@@ -36,15 +36,15 @@ pub(super) fn wanted<'a>(agent: &'a Agent, request: &AgentServiceRequest) -> imp
 pub(super) fn render(
     agent: &Agent,
     request: &AgentServiceRequest,
-    rights: &ServiceRights,
+    permissions: &ServicePermissions,
     is_loopback: bool,
 ) -> Result<Vec<u8>, String> {
-    let writes_node = rights.has_acls && rights.writes_node && !request.is_token_lent;
+    let writes_node = permissions.has_acls && permissions.writes_node && !request.is_token_lent;
     let shown = if is_loopback || writes_node { Shown::Private } else { Shown::Last };
-    let readable = BTreeSet::from_iter(&rights.readable);
+    let readable = BTreeSet::from_iter(&permissions.readable);
     let is_visible = |one: &&Instance| {
         let one = &one.definition;
-        (one.details().is_some() || one.namespace == rights.namespace) && readable.contains(&one.name)
+        (one.details().is_some() || one.namespace == permissions.namespace) && readable.contains(&one.name)
     };
     let (mut visible, wanted) = (wanted(agent, request).filter(is_visible), &request.id);
     let found = match &*request.action {
@@ -53,7 +53,7 @@ pub(super) fn render(
             listed.map(|one| service(agent, &one.definition)).collect()
         }
         action::LIST_CHECKS => {
-            let of_node = node_checks(agent, shown).into_iter().filter(|_| rights.reads_node);
+            let of_node = node_checks(agent, shown).into_iter().filter(|_| permissions.reads_node);
             of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect()
         }
         action::READ_SERVICE => {
@@ -65,9 +65,9 @@ pub(super) fn render(
         }
         action::HEALTH_BY_ID => {
             let unknown = || json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
-            visible.next().map_or_else(unknown, |one| health(agent, one, rights))
+            visible.next().map_or_else(unknown, |one| health(agent, one, permissions))
         }
-        _ => visible.map(|one| health(agent, one, rights)).collect(),
+        _ => visible.map(|one| health(agent, one, permissions)).collect(),
     };
     Ok(found.to_string().into_bytes())
 }
@@ -109,8 +109,8 @@ fn refusal(agent: &Agent, instance: &Instance) -> Option<&'static str> {
 /// Returns an instance with its checks. Those of the node count towards the status even if the caller may not see them.
 ///
 /// Load balancers ask this, so a drain counts too. It is absent from `agent/checks`, by which Nomad restarts tasks.
-fn health(agent: &Agent, instance: &Instance, rights: &ServiceRights) -> Value {
-    let obstacle = refusal(agent, instance).or(rights.is_drained.then_some(DRAINED));
+fn health(agent: &Agent, instance: &Instance, permissions: &ServicePermissions) -> Value {
+    let obstacle = refusal(agent, instance).or(permissions.is_drained.then_some(DRAINED));
     let (own, of_node) = (checks(agent, instance, obstacle, Shown::Last), node_checks(agent, Shown::Last));
     let has =
         |field, word: &str| own.iter().chain(&of_node).any(|(_, row)| row.get(field).is_some_and(|it| it == word));
@@ -120,7 +120,7 @@ fn health(agent: &Agent, instance: &Instance, rights: &ServiceRights) -> Value {
         () if has("Status", "warning") => "warning",
         () => "passing",
     };
-    let shown = own.into_iter().chain(of_node.into_iter().filter(|_| rights.reads_node));
+    let shown = own.into_iter().chain(of_node.into_iter().filter(|_| permissions.reads_node));
     let rows: Vec<_> = shown.map(|(_, row)| row).collect();
     json!({ "AggregatedStatus": status, "Service": service(agent, &instance.definition).1, "Checks": rows })
 }

@@ -29,7 +29,7 @@ use crate::base::id::CallId;
 use crate::base::service::{Definition, Maintenance};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServicePermissions, action};
 use crate::wire::class::with_status;
 
 pub(crate) use self::amendment::Amendment;
@@ -54,10 +54,10 @@ const FEW_RECORDS: usize = 16;
 const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
 /// Time after which a call goes on without the servers' verdict if the agent remembers one, or without an address.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a read, and for one while no leader is known. A load balancer takes a slow answer for a failed instance.
-const READ_PATIENCE: Duration = Duration::from_millis(500);
-const CUT_OFF_PATIENCE: Duration = Duration::from_millis(100);
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+const CUT_OFF_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time allowed until an operator's change is published.
 const ORDER_LIMIT: Duration = Duration::from_secs(8);
 /// Pause after a failed save of the registrations, unless a caller asks for another.
@@ -69,7 +69,7 @@ const BUSY: &str = "too many requests wait at the node agent; try again";
 /// The next step of a program's call, which the relay takes.
 #[derive(Debug, PartialEq)]
 pub(crate) enum CallStep {
-    /// Send this question to a server in the caller's name, and pass the answer to [`Changes::on_rights`].
+    /// Send this question to a server in the caller's name, and pass the answer to [`Changes::on_permissions`].
     Ask(Box<AgentServiceRequest>),
     /// Answer with this JSON, which may be empty, or this error. A call with an accessor is audited.
     Answer(Result<Vec<u8>, String>, Option<String>),
@@ -126,7 +126,7 @@ impl Call {
     fn go_on(&mut self, agent: &Agent) {
         match (&mut self.change, self.stage) {
             (Change::Program(program), Stage::Asking) => {
-                (program.rights, program.lacks_servers) = (program.remembered_rights(agent), true);
+                (program.permissions, program.lacks_servers) = (program.remembered_permissions(agent), true);
             }
             (Change::Program(program), Stage::Resolving) => program.set_address(Err(())),
             _ => return self.goes_on_at = None,
@@ -259,17 +259,17 @@ impl Changes {
     }
 
     /// Handles the answer to a [`CallStep::Ask`].
-    pub(crate) fn on_rights(&mut self, id: CallId, rights: ServiceRights) {
+    pub(crate) fn on_permissions(&mut self, id: CallId, permissions: ServicePermissions) {
         if let Some(call) = self.asking(id)
             && let Change::Program(program) = &mut call.change
         {
-            program.rights = Some(rights);
+            program.permissions = Some(permissions);
             call.resume();
         }
     }
 
     /// Handles the failure of a [`CallStep::Ask`]. Returns whether the call must fail too.
-    pub(crate) fn needs_rights(&mut self, now: Instant, id: CallId, is_refused: bool) -> bool {
+    pub(crate) fn needs_permissions(&mut self, now: Instant, id: CallId, is_refused: bool) -> bool {
         let Some(call) = self.asking(id) else { return false };
         call.goes_on_at = call.goes_on_at.filter(|_| !is_refused).and(Some(now));
         call.goes_on_at.is_none()
@@ -517,17 +517,17 @@ impl Changes {
                     Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
                     Stage::Asking => {
                         let (registration, node_id) = (Registration::default(), agent.setup().id.clone());
-                        let question = AgentServiceRequest { registration, node_id, ..program.request.clone() };
-                        self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
-                        let of_read = if agent.is_cut_off { CUT_OFF_PATIENCE } else { READ_PATIENCE };
+                        let request = AgentServiceRequest { registration, node_id, ..program.request.clone() };
+                        self.steps.push_back((program.id, CallStep::Ask(Box::new(request))));
+                        let of_read = if agent.is_cut_off { CUT_OFF_TIMEOUT } else { READ_TIMEOUT };
                         let is_read = action::READS.contains(&&*program.request.action);
-                        let patience = if is_read || (program.is_own && agent.is_cut_off) { of_read } else { PATIENCE };
-                        let can_go_on =
-                            program.remembered_rights(agent).is_some() || (program.is_own && !program.lacks_servers);
-                        call.goes_on_at = can_go_on.then_some(step.now + patience);
+                        let timeout = if is_read || (program.is_own && agent.is_cut_off) { of_read } else { TIMEOUT };
+                        let can_go_on = program.remembered_permissions(agent).is_some()
+                            || (program.is_own && !program.lacks_servers);
+                        call.goes_on_at = can_go_on.then_some(step.now + timeout);
                     }
                     Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
-                        call.goes_on_at = Some(step.now + PATIENCE);
+                        call.goes_on_at = Some(step.now + TIMEOUT);
                     }
                     Stage::Resolving => return Err(BUSY.to_owned()),
                     _ => {}

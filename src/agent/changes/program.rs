@@ -9,7 +9,7 @@ use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::base::id::CallId;
 use crate::base::service::{CheckStatus, Definition, Maintenance, Usage, service_of_long_id};
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action};
 use crate::wire::class::with_status;
 
 use super::caller::Peer;
@@ -20,10 +20,10 @@ const CONFIGURED: &str = "this is in the agent's configuration; change it there"
 
 pub(super) struct ProgramCall {
     pub(super) id: CallId,
-    /// Its `names` are those that `rights` covers.
+    /// Its `names` are those that `permissions` covers.
     pub(super) request: AgentServiceRequest,
     pub(super) peer: Peer,
-    pub(super) rights: Option<ServiceRights>,
+    pub(super) permissions: Option<ServicePermissions>,
     pub(super) accessor: Option<String>,
     /// Whether the call sets a check of the node with the token that has last changed those checks.
     pub(super) renews_own_check: bool,
@@ -40,12 +40,13 @@ pub(super) struct ProgramCall {
 
 impl ProgramCall {
     pub(super) fn new(id: CallId, request: AgentServiceRequest, peer: Peer) -> ProgramCall {
-        let (rights, accessor, renews_own_check, is_own, lacks_servers, is_resolved, order, json) = Default::default();
+        let (permissions, accessor, renews_own_check, is_own, lacks_servers, is_resolved, order, json) =
+            Default::default();
         ProgramCall {
             id,
             request,
             peer,
-            rights,
+            permissions,
             accessor,
             renews_own_check,
             is_own,
@@ -63,8 +64,8 @@ impl ProgramCall {
         agent: &mut Agent,
         draft: Option<&mut Draft>,
     ) -> Result<Stage, String> {
-        if let Some(rights) = &self.rights {
-            agent.on_drain_known(step, rights.is_drained);
+        if let Some(permissions) = &self.permissions {
+            agent.on_drain_known(step, permissions.is_drained);
         }
         if matches!(&*self.request.action, action::DEREGISTER | action::MAINTAIN)
             && let Some(given) = agent.given_id(&self.request.id)
@@ -106,8 +107,8 @@ impl ProgramCall {
             && target.is_none()
             && service_of_long_id(&self.request.id).is_some()
         {
-            let Some(rights) = &self.rights else { return Ok(Stage::Asking) };
-            rights.misdirected.as_ref().map_or(Ok(()), |why| Err(with_status(400, why)))?;
+            let Some(permissions) = &self.permissions else { return Ok(Stage::Asking) };
+            permissions.misdirected.as_ref().map_or(Ok(()), |why| Err(with_status(400, why)))?;
         }
         if !self.request.registration.extras.host.is_empty() && !self.is_resolved {
             if !self.request.registration.extras.host_name().is_empty() {
@@ -122,10 +123,10 @@ impl ProgramCall {
         let configured = agent.checks().by_source().0.iter().map(|one| &*one.definition);
         let configured = (configured.len(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };
-        let (request, rights) = (&self.request, self.rights.as_ref());
+        let (request, permissions) = (&self.request, self.permissions.as_ref());
         match file {
-            Some(file) => edits::apply_over(draft, (file, &agent.checks().orders), request, rights, machine)?,
-            None => edits::apply(&mut draft.all, request, rights, self.registrant(agent), machine)?,
+            Some(file) => edits::apply_over(draft, (file, &agent.checks().orders), request, permissions, machine)?,
+            None => edits::apply(&mut draft.all, request, permissions, self.registrant(agent), machine)?,
         }
         draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));
         Ok(Stage::Saving)
@@ -140,14 +141,14 @@ impl ProgramCall {
 
     fn read(&mut self, agent: &Agent) -> Result<Stage, String> {
         let is_agent = self.has_agents_token(agent);
-        let Some(rights) = &mut self.rights else {
+        let Some(permissions) = &mut self.permissions else {
             // Without servers, a read is answered only if the agent knows the permissions for all these names.
             let names: BTreeSet<_> = lists::wanted(agent, &self.request).map(|one| &one.definition.name).collect();
             self.request.names = names.into_iter().cloned().collect();
             return Ok(Stage::Asking);
         };
-        rights.reads_node |= is_agent;
-        self.json = lists::render(agent, &self.request, rights, self.peer.is_loopback)?;
+        permissions.reads_node |= is_agent;
+        self.json = lists::render(agent, &self.request, permissions, self.peer.is_loopback)?;
         Ok(if self.has_known_hash(agent) { Stage::Watching } else { Stage::Done })
     }
 
@@ -164,7 +165,7 @@ impl ProgramCall {
             return Ok(Stage::Asking);
         }
         let AgentServiceRequest { id, note, .. } = &self.request;
-        if self.rights.as_ref().is_none_or(|rights| rights.namespace != instance.namespace) {
+        if self.permissions.as_ref().is_none_or(|permissions| permissions.namespace != instance.namespace) {
             return Err(with_status(404, format_args!("Unknown service ID {id:?}")));
         }
         edits::check_reason(note)?;

@@ -14,7 +14,7 @@ use crate::base::rng::Rng;
 use crate::base::secret::Token;
 use crate::base::service::CheckStatus;
 use crate::base::time::WallTime;
-use crate::wire::body::registration::{OwnRights, OwnRule, RegisteredCheck, action, token_digest};
+use crate::wire::body::registration::{OwnPermissions, OwnRule, RegisteredCheck, action, token_digest};
 use crate::wire::msgpack::Msg;
 
 struct Rig {
@@ -85,7 +85,7 @@ impl Rig {
                     Action::Call { channel: Channel::Alias, body, .. } => {
                         let is_known = AgentServiceRequest::from_bytes(&body).unwrap().query.auth_token == "alias";
                         let readable = if is_known { self.readable.clone() } else { Vec::new() };
-                        let reply = ServiceRights { readable, ..Default::default() };
+                        let reply = ServicePermissions { readable, ..Default::default() };
                         self.agent.on_answer(&mut step, Channel::Alias, Ok(&reply.to_bytes()));
                     }
                     Action::AnswerOrder { error, .. } => self.answers.push(error),
@@ -120,9 +120,10 @@ impl Rig {
             match self.changes.poll_step() {
                 Some((_, CallStep::Answer(result, _))) => return result,
                 Some((_, CallStep::Ask(_))) if !self.has_leader => {}
-                Some((id, CallStep::Ask(question))) => {
+                Some((id, CallStep::Ask(request))) => {
                     self.questions += 1;
-                    self.changes.on_rights(id, ServiceRights { writable: question.names, ..Default::default() });
+                    self.changes
+                        .on_permissions(id, ServicePermissions { writable: request.names, ..Default::default() });
                 }
                 None => {}
             }
@@ -291,11 +292,11 @@ fn a_host_name_is_resolved_again_and_keeps_its_address_when_that_fails() {
 #[test]
 fn a_read_does_not_wait_for_servers_that_are_known_to_be_gone() {
     let rules = vec![OwnRule { namespace: "*".into(), name: "*".into(), may_write: true }];
-    let rights =
-        OwnRights { token_digest: token_digest("own"), namespace: "default".into(), rules, ..Default::default() };
+    let permissions =
+        OwnPermissions { token_digest: token_digest("own"), namespace: "default".into(), rules, ..Default::default() };
     let setup = Arc::new(NodeSetup { service_token: Some(Token("own".into())), ..setup() });
     let agent = Agent::new(Instant::ZERO, Default::default(), setup, Checks::default());
-    let agent = agent.with_permissions(Some(Permissions(Box::new(rights))));
+    let agent = agent.with_permissions(Some(Permissions(Box::new(permissions))));
     let mut rig = Rig { agent, has_leader: false, ..Rig::new() };
     rig.changes.on_call(
         rig.now,
@@ -311,7 +312,7 @@ fn a_read_does_not_wait_for_servers_that_are_known_to_be_gone() {
 #[test]
 fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
     let rule = |name: &str, may_write| OwnRule { namespace: "def*".into(), name: name.into(), may_write };
-    let rights = OwnRights {
+    let permissions = OwnPermissions {
         token_digest: token_digest("own"),
         namespace: "default".into(),
         has_acls: true,
@@ -330,7 +331,7 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
         let (mut rig, mut request, mut setup) = (Rig::new(), register(), setup());
         setup.service_token = Some(Token(in_file.into()));
         let agent = Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::default());
-        (rig.agent, rig.has_leader) = (agent.with_permissions(Some(Permissions(Box::new(rights.clone())))), false);
+        (rig.agent, rig.has_leader) = (agent.with_permissions(Some(Permissions(Box::new(permissions.clone())))), false);
         (request.query.auth_token, request.registration.name) = (token.into(), name.into());
         assert_eq!(
             (rig.call(request).is_ok(), rig.file.0.services.len()),
@@ -344,9 +345,9 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
 fn a_drain_is_remembered_across_a_restart_without_servers() {
     let rules = vec![OwnRule { namespace: "*".into(), name: "*".into(), may_write: true }];
     let (token_digest, namespace) = (token_digest(&setup().service_token.unwrap().0), "default".into());
-    let rights = Permissions(Box::new(OwnRights { token_digest, namespace, rules, ..Default::default() }));
+    let permissions = Permissions(Box::new(OwnPermissions { token_digest, namespace, rules, ..Default::default() }));
     let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
-    rig.agent = rig.agent.with_permissions(Some(rights));
+    rig.agent = rig.agent.with_permissions(Some(permissions));
     let mut step = Step { now: rig.now, wall: rig.wall(), rng: &mut rng, actions: Vec::new() };
     rig.agent.on_drain_known(&mut step, true);
     let Some(Action::Io(NodeOutput::SavePermissions(saved))) = step.actions.pop() else { panic!("nothing is saved") };

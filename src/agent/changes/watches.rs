@@ -82,7 +82,7 @@ impl Watches {
         }
         let ended = Vec::from_iter(self.ends.iter().take_while(|(at, _)| *at <= now).take(most).map(|(_, id)| *id));
         let mut calls = Vec::from_iter(ended.into_iter().filter_map(|id| self.remove(id)));
-        calls.iter_mut().for_each(|call| (call.request.note, call.rights) = (String::new(), None));
+        calls.iter_mut().for_each(|call| (call.request.note, call.permissions) = (String::new(), None));
         calls
     }
 }

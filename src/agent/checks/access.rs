@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::state::acl::rules::published_by_rules;
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, OwnRights, ServiceRights, action, token_digest};
+use crate::wire::body::registration::{AgentServiceRequest, OwnPermissions, ServicePermissions, action, token_digest};
 use crate::wire::msgpack::Msg;
 
 use super::Checks;
@@ -24,17 +24,17 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// The question whether a token may read a service.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Question {
+pub(super) struct Request {
     token: Token,
     service: String,
 }
 
-impl Question {
+impl Request {
     /// Returns the question on which an alias depends. An alias needs no permission to follow its own service.
-    fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Question> {
+    fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Request> {
         let CheckKind::Alias { instance, token: Some(token), .. } = &alias.kind else { return None };
         let target = &checks.with_id(instance)?.definition;
-        (target.name != owner.name).then(|| Question { token: token.clone(), service: target.name.clone() })
+        (target.name != owner.name).then(|| Request { token: token.clone(), service: target.name.clone() })
     }
 
     /// Returns the arguments of Holdfast.AgentService.
@@ -48,7 +48,7 @@ impl Question {
 /// The servers' last answer to the question of one alias.
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
-    pub(super) question: Question,
+    pub(super) request: Request,
     /// `None` until a server has answered, unless a verdict was saved or the stored permissions allow the alias.
     pub(super) may_read: Option<bool>,
     /// Zero until the first call has ended.
@@ -68,10 +68,10 @@ impl Checks {
             .filter(|one| one.definition.program().is_some())
             .flat_map(|one| one.checks.iter().map(move |it| (&it.definition, one)));
         let needed = all.filter_map(|(check, owner)| {
-            let question = Question::of(check, &owner.definition, self)?;
-            let known = self.verdicts.values().find(|it| it.question == question).cloned();
-            let may_read = saved_verdict(check, &question.service);
-            Some((check.id.clone(), known.unwrap_or(Verdict { question, may_read, ask_at: Instant::ZERO })))
+            let request = Request::of(check, &owner.definition, self)?;
+            let known = self.verdicts.values().find(|it| it.request == request).cloned();
+            let may_read = saved_verdict(check, &request.service);
+            Some((check.id.clone(), known.unwrap_or(Verdict { request, may_read, ask_at: Instant::ZERO })))
         });
         self.verdicts = needed.collect();
     }
@@ -80,7 +80,7 @@ impl Checks {
     pub(super) fn with_unsaved_verdict(&self, check: &CheckDefinition) -> Option<CheckKind> {
         let CheckKind::Alias { instance, token, readable } = &check.kind else { return None };
         let verdict = self.verdicts.get(&check.id)?;
-        let current = Some(if verdict.may_read? { verdict.question.service.as_str() } else { "" });
+        let current = Some(if verdict.may_read? { verdict.request.service.as_str() } else { "" });
         let changed = || CheckKind::Alias {
             instance: instance.clone(),
             token: token.clone(),
@@ -99,9 +99,9 @@ impl Checks {
     }
 
     /// Permits the aliases that the agent's stored permissions cover, until a server has answered.
-    pub(in crate::agent) fn presume_verdicts(&mut self, own: &OwnRights) {
+    pub(in crate::agent) fn presume_verdicts(&mut self, own: &OwnPermissions) {
         for verdict in self.verdicts.values_mut().filter(|it| it.may_read.is_none()) {
-            let Question { token, service } = &verdict.question;
+            let Request { token, service } = &verdict.request;
             let is_covered =
                 || !published_by_rules(&own.rules, &own.namespace, std::slice::from_ref(service)).is_empty();
             let may_read = !own.has_acls || (token_digest(&token.0) == own.token_digest && is_covered());
@@ -116,12 +116,12 @@ impl Checks {
     }
 
     /// Handles the servers' answer to a question. The last verdict stays while they give none.
-    pub(super) fn on_verdict(&mut self, now: Instant, question: &Question, result: Result<&[u8], &Refusal>) {
-        let may_read = match decode::<ServiceRights>(result) {
-            Ok(rights) => Some(rights.readable.contains(&question.service)),
+    pub(super) fn on_verdict(&mut self, now: Instant, request: &Request, result: Result<&[u8], &Refusal>) {
+        let may_read = match decode::<ServicePermissions>(result) {
+            Ok(permissions) => Some(permissions.readable.contains(&request.service)),
             Err(error) => error.kind.rejects_token().then_some(false),
         };
-        for verdict in self.verdicts.values_mut().filter(|it| it.question == *question) {
+        for verdict in self.verdicts.values_mut().filter(|it| it.request == *request) {
             verdict.may_read = may_read.or(verdict.may_read);
             verdict.ask_at = now + if may_read.is_some() { REFRESH } else { RETRY };
         }

@@ -14,7 +14,7 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::methods::{self, RpcMethod};
 
 use super::Checks;
-use super::access::Question;
+use super::access::Request;
 use super::alias::output_of;
 
 /// Pause between two rounds over all aliases.
@@ -26,7 +26,7 @@ const REPLY_LIMIT: Duration = Duration::from_secs(10);
 enum Asked {
     /// The status that the round's last check, which has this kind, follows.
     Status(CheckKind),
-    Permission(Question),
+    Permission(Request),
 }
 
 /// The position in a round.
@@ -53,8 +53,8 @@ impl Checks {
         let Some(due) = self.alias_due().filter(|at| *at <= step.now) else { return };
         let call = |method, body| Action::Call { channel: Channel::Alias, method, body, limit: REPLY_LIMIT };
         if let Some(verdict) = self.oldest_verdict().filter(|it| it.ask_at == due) {
-            step.actions.push(call(methods::AgentService::NAME, verdict.question.to_request(region)));
-            self.round.in_flight = Some(Asked::Permission(verdict.question.clone()));
+            step.actions.push(call(methods::AgentService::NAME, verdict.request.to_request(region)));
+            self.round.in_flight = Some(Asked::Permission(verdict.request.clone()));
             return;
         }
         let all = self.aliases().map(|check| &check.definition);
@@ -77,8 +77,8 @@ impl Checks {
     pub(in crate::agent) fn on_alias_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) -> bool {
         let kind = match self.round.in_flight.take() {
             Some(Asked::Status(kind)) => kind,
-            Some(Asked::Permission(question)) => {
-                self.on_verdict(step.now, &question, result);
+            Some(Asked::Permission(request)) => {
+                self.on_verdict(step.now, &request, result);
                 return false;
             }
             None => return false,

@@ -161,15 +161,15 @@ fn a_broken_file_names_its_line_and_keeps_its_last_good_version() {
 fn an_instance_gets_the_address_of_its_host_and_the_namespace_of_the_servers() {
     let instances = one("service { name = \"web\" address = \"shop.example.org\" }").services;
     let setup = NodeSetup { instances: instances.into_iter().map(Arc::new).collect(), ..crate::agent::tests::setup() };
-    let (mut facts, address) = (FileFacts::default(), Some(IpAddr::from([192, 0, 2, 1])));
-    let state = |facts: &FileFacts| {
-        let last = facts.configured(&setup).pop().unwrap();
+    let (mut info, address) = (FileInfo::default(), Some(IpAddr::from([192, 0, 2, 1])));
+    let state = |info: &FileInfo| {
+        let last = info.configured(&setup).pop().unwrap();
         (last.namespace.clone(), last.address, last.details().unwrap().extras.is_unresolved)
     };
-    assert_eq!(state(&facts), ("default".to_owned(), None, true));
-    let changes = ["other", "shop.example.org", "shop.example.org"].map(|it| facts.set_address(&setup, it, address));
-    facts.namespace = Some("shop".to_owned());
-    assert_eq!((changes, state(&facts)), ([false, true, false], ("shop".to_owned(), address, false)));
+    assert_eq!(state(&info), ("default".to_owned(), None, true));
+    let changes = ["other", "shop.example.org", "shop.example.org"].map(|it| info.set_address(&setup, it, address));
+    info.namespace = Some("shop".to_owned());
+    assert_eq!((changes, state(&info)), ([false, true, false], ("shop".to_owned(), address, false)));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::agent::io::Registrations;
-use crate::wire::body::registration::{RegisteredCheck, Registration, ServiceRights};
+use crate::wire::body::registration::{RegisteredCheck, Registration, ServicePermissions};
 
 /// Starts an agent with so many instances, each of which has an alias of the next. The last one passes.
 fn chain(length: usize, has_verdicts: bool) -> Rig {
@@ -35,8 +35,8 @@ fn a_publication_waits_briefly_for_the_verdict_on_a_new_alias() {
         rig.run(Duration::from_millis(500));
         assert_eq!((rig.registrations().len(), rig.published().len()), (1, 0));
         if is_answered {
-            let rights = ServiceRights { readable: vec!["s2".into()], ..Default::default() };
-            rig.answer(Channel::Alias, Ok(rights.to_bytes()));
+            let permissions = ServicePermissions { readable: vec!["s2".into()], ..Default::default() };
+            rig.answer(Channel::Alias, Ok(permissions.to_bytes()));
         }
         rig.run(if is_answered { Duration::ZERO } else { seconds(1) });
         assert_eq!((rig.published().len(), rig.agent.instances()[1].is_failing()), (1, !is_answered));

@@ -19,20 +19,20 @@ const NAMESPACE: &str = "\u{1}secret";
 impl VariableCipher {
     /// Encrypts the secret that has this digest.
     pub(crate) fn encrypt_secret(&self, digest: &str, secret: &[u8]) -> Result<EncryptedItems, DecryptError> {
-        self.seal(NAMESPACE, digest, 0, secret)
+        self.encrypt(NAMESPACE, digest, 0, secret)
     }
 
     /// Decrypts the copy of a secret.
     pub(crate) fn decrypt_secret(&self, copy: &SecretCopy) -> Result<Vec<u8>, DecryptError> {
-        match &*copy.sealed.key_id {
-            UNENCRYPTED => Ok(copy.sealed.bytes.0.to_vec()),
-            _ => self.open(NAMESPACE, &copy.digest, &copy.sealed),
+        match &*copy.encrypted.key_id {
+            UNENCRYPTED => Ok(copy.encrypted.bytes.0.to_vec()),
+            _ => self.open(NAMESPACE, &copy.digest, &copy.encrypted),
         }
     }
 
     /// Returns a copy that is encrypted under the newest key.
     pub(crate) fn reencrypt_secret(&self, copy: &SecretCopy) -> Result<SecretCopy, DecryptError> {
-        Ok(SecretCopy { sealed: self.encrypt_secret(&copy.digest, &self.decrypt_secret(copy)?)?, ..copy.clone() })
+        Ok(SecretCopy { encrypted: self.encrypt_secret(&copy.digest, &self.decrypt_secret(copy)?)?, ..copy.clone() })
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn for_log(command: Command, state: &State, ctx: &Ctx) -> Command {
         return command;
     }
     with_digests(command, Source::Caller, |digest, secret| {
-        ctx.sealer.as_ref()?.encrypt_secret(digest, secret.as_bytes()).ok()
+        ctx.cipher.as_ref()?.encrypt_secret(digest, secret.as_bytes()).ok()
     })
 }
 
@@ -62,14 +62,14 @@ pub(in crate::api) fn reveal(
         return Ok(stored.to_owned());
     }
     let Some(copy) = state.secret_copy(holder, stored) else { return Ok(String::new()) };
-    let secret = match ctx.sealer.as_deref() {
+    let secret = match ctx.cipher.as_deref() {
         Some(cipher) => cipher.decrypt_secret(copy).map_err(|error| match error {
             DecryptError::NoKey(id) => {
                 HandlerError::new(ErrorKind::MissingKey, format!("the secret is encrypted with key {id}{NOT_IN_RING}"))
             }
             DecryptError::Damaged => "the secret cannot be decrypted: its bytes were changed".into(),
         })?,
-        None if *copy.sealed.key_id == *UNENCRYPTED => copy.sealed.bytes.0.to_vec(),
+        None if *copy.encrypted.key_id == *UNENCRYPTED => copy.encrypted.bytes.0.to_vec(),
         None => return Err(NO_KEY_RING),
     };
     Ok(String::from_utf8_lossy(&secret).into_owned())

@@ -64,8 +64,8 @@ fn signing_authority<'a>(state: &'a State, ctx: &Ctx) -> Result<SigningAuthority
 /// Whether the cluster has a CA, and this server has not loaded the key of the key ring that encrypts the CA's key.
 pub(crate) fn lacks_authority_key(state: &State, ctx: &Ctx) -> bool {
     let copy = state.authorities().and_then(|present| state.secret_copy(Holder::Authority, &present.key));
-    let is_loaded = |key_id: &str| key_id == UNENCRYPTED || ctx.sealer.as_ref().is_some_and(|keys| keys.has(key_id));
-    copy.is_some_and(|copy| !is_loaded(&copy.sealed.key_id))
+    let is_loaded = |key_id: &str| key_id == UNENCRYPTED || ctx.cipher.as_ref().is_some_and(|keys| keys.has(key_id));
+    copy.is_some_and(|copy| !is_loaded(&copy.encrypted.key_id))
 }
 
 /// Returns the RPC addresses of the members, sorted.

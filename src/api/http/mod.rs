@@ -151,8 +151,8 @@ pub(crate) struct HttpInfo {
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
-pub(crate) fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
-    admitted(request, facts, true).0
+pub(crate) fn plan(request: &HttpRequest, info: &HttpInfo) -> Plan {
+    admitted(request, info, true).0
 }
 
 /// Like [`plan`], but does not read the body. Also returns whether the route needs it. In that case the plan is a call

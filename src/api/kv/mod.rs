@@ -86,9 +86,9 @@ pub(crate) fn check_key(key: &str, is_prefix: bool) -> Result<(), String> {
 
 /// Decrypts a key's value.
 fn open(row: &KvRow, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
-    let Some(sealed) = &row.sealed else { return Ok(Vec::new()) };
-    let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
+    let Some(encrypted) = &row.encrypted else { return Ok(Vec::new()) };
+    let cipher = ctx.cipher.as_deref().ok_or(NO_KEY_RING)?;
     cipher
-        .decrypt_value(&row.key, sealed)
+        .decrypt_value(&row.key, encrypted)
         .map_err(|error| HandlerError::new(error.kind(), format!("key {:?}: {error}", row.key)))
 }

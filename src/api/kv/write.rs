@@ -161,13 +161,13 @@ pub(super) fn prepare(
     // An index that stays would tell a caller who may not read the value that it has guessed right.
     let may_compare = permissions.allow(key, VarCapability::Read);
     if !requested.value.0.is_empty() || !may_compare {
-        let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
+        let cipher = ctx.cipher.as_deref().ok_or(NO_KEY_RING)?;
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };
-        op.sealed = Some(cipher.encrypt_value(seed, key, &requested.value.0)?);
+        op.encrypted = Some(cipher.encrypt_value(seed, key, &requested.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.
         if may_compare && state.signing_keys().len() > 1 {
             // A short request must not make the event loop decrypt large values.
-            let bytes = VarUsage::of_stored(&op.key, op.sealed.as_ref()).bytes;
+            let bytes = VarUsage::of_stored(&op.key, op.encrypted.as_ref()).bytes;
             let as_long = state.kv(key).filter(|row| row.usage().bytes == bytes);
             let same = as_long.filter(|row| open(row, ctx).is_ok_and(|value| value == requested.value.0));
             op.same_at = same.map_or(0, |row| row.modify_index);
@@ -190,19 +190,19 @@ pub(super) fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), 
         more += written;
     }
     let (server, namespace) = (&ctx.server, &ctx.server.consul_namespace);
-    server.shares.check_change(namespace, used_in(server, state, namespace), less, more)
+    server.quotas.check_change(namespace, used_in(server, state, namespace), less, more)
 }
 
 /// Whether the namespace has room for the writes even if they replace nothing.
 fn fits_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> bool {
     let mut at_most = used_in(&ctx.server, state, &ctx.server.consul_namespace);
     ops.iter().for_each(|op| at_most += usage(op));
-    ctx.server.shares.taken(at_most) < 1.0
+    ctx.server.quotas.taken(at_most) < 1.0
 }
 
 /// Returns the usage of the key that an operation leaves.
 fn usage(op: &KvOp) -> VarUsage {
-    if op.verb.writes() { VarUsage::of_stored(&op.key, op.sealed.as_ref()) } else { VarUsage::default() }
+    if op.verb.writes() { VarUsage::of_stored(&op.key, op.encrypted.as_ref()) } else { VarUsage::default() }
 }
 
 /// The reply of Holdfast.KVApply, Holdfast.KVBatch and Holdfast.KVTxn.

@@ -142,7 +142,7 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
         && !is_unwell
         && status == ServerStatus::Alive
         && refuses_writes.is_none()
-        && silence <= config.last_contact_threshold.max(nanos(server.patience))
+        && silence <= config.last_contact_threshold.max(nanos(server.timeout))
         && last_term == ctx.raft.last_term
         && last_index.saturating_add(config.max_trailing_logs) >= end;
     let since = if is_itself { server.stable_since.or(ctx.raft.stable_since) } else { server.stable_since };

@@ -25,7 +25,7 @@ pub(super) fn pack(state: &State, ring: &VariableCipher, recovery: Option<&Recov
     let keys = state.key_uses().map(|(key_id, _)| key_id).chain(newest).filter_map(|key_id| {
         let root = ring.root(key_id)?;
         let text = match &cipher {
-            Some(cipher) => hex::encode(cipher.seal(CONTEXT, key_id, 0, root).ok()?.bytes.0),
+            Some(cipher) => hex::encode(cipher.encrypt(CONTEXT, key_id, 0, root).ok()?.bytes.0),
             None => hex::encode(root),
         };
         Some((key_id.to_owned(), text))
@@ -55,8 +55,8 @@ pub(crate) fn unpack<'a>(
     let open = |(key_id, text): (&String, &String)| {
         let bytes = hex::decode(text).ok()?;
         let Some(cipher) = &cipher else { return Some((key_id.clone(), bytes)) };
-        let sealed = EncryptedItems { key_id: CONTEXT.into(), bytes: SharedBytes(bytes.into()) };
-        Some((key_id.clone(), cipher.open(CONTEXT, key_id, &sealed).ok()?))
+        let encrypted = EncryptedItems { key_id: CONTEXT.into(), bytes: SharedBytes(bytes.into()) };
+        Some((key_id.clone(), cipher.open(CONTEXT, key_id, &encrypted).ok()?))
     };
     carried.keys.iter().map(open).collect::<Option<_>>().ok_or_else(|| "the snapshot's keys are damaged".to_owned())
 }

@@ -58,7 +58,7 @@ impl RecoveryKey {
     /// # Errors
     /// The key of the key ring that encrypts it is missing.
     pub(crate) fn open(record: &RecoveryRecord, cipher: &VariableCipher) -> Result<RecoveryKey, DecryptError> {
-        let bytes = cipher.open(NAMESPACE, &record.id, &record.sealed)?;
+        let bytes = cipher.open(NAMESPACE, &record.id, &record.encrypted)?;
         bytes.try_into().map(RecoveryKey).map_err(|_| DecryptError::Damaged)
     }
 
@@ -74,7 +74,7 @@ impl RecoveryKey {
         cipher: &VariableCipher,
     ) -> Result<Command, DecryptError> {
         let id = self.id();
-        let record = RecoveryRecord { cluster, sealed: cipher.seal(NAMESPACE, &id, 0, &self.0)?, id, is_shown };
+        let record = RecoveryRecord { cluster, encrypted: cipher.encrypt(NAMESPACE, &id, 0, &self.0)?, id, is_shown };
         Ok(Command::RecoveryKeySet { record, replaces: state.recovery().map(|old| old.id.clone()).unwrap_or_default() })
     }
 
@@ -86,21 +86,21 @@ impl RecoveryKey {
 
 /// Returns the command that gives the cluster its first recovery key, or moves the present one to the newest key.
 pub(crate) fn upkeep(state: &State, ctx: &Ctx) -> Option<Command> {
-    let cipher = ctx.sealer.as_deref()?;
+    let cipher = ctx.cipher.as_deref()?;
     let key = state.recovery().map_or_else(|| Ok(RecoveryKey::generate(ctx)), |it| RecoveryKey::open(it, cipher));
     key.and_then(|key| key.command((secret_uuid(ctx, 2), false), state, cipher)).ok()
 }
 
 /// Returns the cluster's recovery key, if it has one that this server can decrypt.
 pub(crate) fn present(state: &State, ctx: &Ctx) -> Option<RecoveryKey> {
-    RecoveryKey::open(state.recovery()?, ctx.sealer.as_deref()?).ok()
+    RecoveryKey::open(state.recovery()?, ctx.cipher.as_deref()?).ok()
 }
 
 fn required(state: &State, ctx: &Ctx) -> Result<RecoveryKey, HandlerError> {
     let none = || coded(503, "there is no recovery key until all servers run this version, each with a data directory");
-    let (record, cipher) = (state.recovery().ok_or_else(none)?, ctx.sealer.as_deref().ok_or(NO_KEY_RING)?);
+    let (record, cipher) = (state.recovery().ok_or_else(none)?, ctx.cipher.as_deref().ok_or(NO_KEY_RING)?);
     RecoveryKey::open(record, cipher).map_err(|_| {
-        let key_id = &record.sealed.key_id;
+        let key_id = &record.encrypted.key_id;
         format!(
             "the recovery key is encrypted with the missing key {key_id}: bring that back, or replace the recovery key"
         )
@@ -140,6 +140,6 @@ pub(in crate::api) fn write(request: &Call<'_, RecoveryKeyWrite>, state: &State,
     if is_shown && key.id() != args.shown_id {
         return Err(coded(409, "the recovery key has just been replaced: try again"));
     }
-    let command = key.command((secret_uuid(ctx, 2), is_shown), state, ctx.sealer.as_deref().ok_or(NO_KEY_RING)?)?;
+    let command = key.command((secret_uuid(ctx, 2), is_shown), state, ctx.cipher.as_deref().ok_or(NO_KEY_RING)?)?;
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }

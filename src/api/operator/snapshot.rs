@@ -87,7 +87,7 @@ pub(crate) fn lacks_keys(state: &State, meta: &Meta) -> bool {
 /// Returns the state and the metadata for an archive. With `is_open`, its keys are not encrypted.
 pub(crate) fn contents(state: &State, ctx: &Ctx, is_open: bool) -> (State, Meta) {
     let recovery = recovery_key::present(state, ctx).filter(|_| !is_open);
-    let ring = ctx.sealer.as_deref().filter(|_| is_open || recovery.is_some());
+    let ring = ctx.cipher.as_deref().filter(|_| is_open || recovery.is_some());
     let servers = ctx.servers.iter().map(|server| Server {
         suffrage: u64::from(!server.voter),
         id: server.id.clone(),

@@ -34,7 +34,8 @@ impl Fingerprint {
         if !session.was_key_stored() {
             return Fingerprint::Plain(value);
         }
-        let encrypted = ctx.sealer.as_ref().and_then(|cipher| cipher.seal(NAMESPACE, "", 0, &value.to_be_bytes()).ok());
+        let encrypted =
+            ctx.cipher.as_ref().and_then(|cipher| cipher.encrypt(NAMESPACE, "", 0, &value.to_be_bytes()).ok());
         Fingerprint::Encrypted(encrypted.unwrap_or_default())
     }
 
@@ -43,7 +44,7 @@ impl Fingerprint {
         match self {
             Fingerprint::Plain(value) => Some(*value),
             Fingerprint::Encrypted(encrypted) => {
-                let bytes = ctx.sealer.as_ref()?.open(NAMESPACE, "", encrypted).ok()?;
+                let bytes = ctx.cipher.as_ref()?.open(NAMESPACE, "", encrypted).ok()?;
                 bytes.try_into().ok().map(u64::from_be_bytes)
             }
         }
@@ -147,7 +148,7 @@ mod tests {
     #[test]
     fn stored_fingerprints_keep_their_value() {
         let mut ctx = World::new().ctx;
-        ctx.sealer = VariableCipher::new(vec![EncryptionKey::derive("k", b"secret").unwrap()], "k").map(Into::into);
+        ctx.cipher = VariableCipher::new(vec![EncryptionKey::derive("k", b"secret").unwrap()], "k").map(Into::into);
         let value = of_pairs("A.B", &[("Path", "a")]);
         for stored in [PLAIN, ENCRYPTED] {
             assert_eq!(Fingerprint::decode(&mut Decoder::new(stored)).unwrap().value(&ctx), Some(value));

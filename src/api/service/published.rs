@@ -16,7 +16,7 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::service::Instance;
 use crate::wire::body::node_agent::RegisteredService;
-use crate::wire::body::registration::{OwnRights, token_digest};
+use crate::wire::body::registration::{OwnPermissions, token_digest};
 use crate::wire::body::service::PublishedService;
 use crate::wire::entry::check::printable;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
@@ -29,11 +29,17 @@ const ID_DIGEST_BYTES: usize = 12;
 /// Maximum number of rules that an agent is told. With more, it registers nothing new while no server answers.
 const OWN_RULES_MAX: usize = 256;
 
-/// Returns the encoded [`OwnRights`] of a token, whose permissions are `None` if it is invalid.
-pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node, state: &State, ctx: &Ctx) -> Raw {
+/// Returns the encoded [`OwnPermissions`] of a token, whose permissions are `None` if it is invalid.
+pub(super) fn own_permissions(
+    token: &str,
+    grant: Option<&Authorization>,
+    node: &Node,
+    state: &State,
+    ctx: &Ctx,
+) -> Raw {
     let namespace = &ctx.server.consul_namespace;
     let rules = grant.filter(|_| state.namespace(namespace).is_some()).map(|it| it.acl.service_rules(namespace));
-    let rights = OwnRights {
+    let permissions = OwnPermissions {
         token_digest: token_digest(token),
         namespace: namespace.clone(),
         has_acls: ctx.server.acl_enabled,
@@ -41,7 +47,7 @@ pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node
         rules: rules.filter(|rules| rules.len() <= OWN_RULES_MAX).unwrap_or_default(),
         is_drained: state.is_drained(node),
     };
-    Raw(rights.to_shared())
+    Raw(permissions.to_shared())
 }
 
 /// Whether a service may be published. Consul's policies cover only `consul.namespace`.

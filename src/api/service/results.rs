@@ -131,14 +131,14 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Tells in a reply which of the checks are stored. `rights` is `None` for an agent that sends no checks.
-    pub(super) fn describe(&self, rights: Option<impl FnOnce() -> Raw>, reply: &mut ServicePublishResponse) {
-        match rights {
+    /// Tells in a reply which of the checks are stored. `permissions` is `None` for an agent that sends no checks.
+    pub(super) fn describe(&self, permissions: Option<impl FnOnce() -> Raw>, reply: &mut ServicePublishResponse) {
+        match permissions {
             _ if self.only_worsens => reply.lacks_room = true,
             None => {}
-            Some(rights) => {
-                (reply.stores_checks, reply.lacks_room, reply.own_rights) =
-                    (self.is_complete, !self.is_complete, rights());
+            Some(permissions) => {
+                (reply.stores_checks, reply.lacks_room, reply.own_permissions) =
+                    (self.is_complete, !self.is_complete, permissions());
             }
         }
     }

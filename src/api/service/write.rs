@@ -28,7 +28,7 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, S
 use crate::wire::methods::{self};
 
 pub(crate) use super::published::instance_id;
-use super::published::{keep_last_address, own_rights, printable_reason, publishes, spec_of, vacated};
+use super::published::{keep_last_address, own_permissions, printable_reason, publishes, spec_of, vacated};
 use super::results::{Results, all_failed, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
@@ -133,8 +133,8 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(service_token);
-    let rights = || own_rights(&token, grant.as_ref().ok(), node, state, ctx);
-    difference.results.describe(has_checks.then_some(rights), &mut reply);
+    let permissions = || own_permissions(&token, grant.as_ref().ok(), node, state, ctx);
+    difference.results.describe(has_checks.then_some(permissions), &mut reply);
     let update = difference.into_update();
     if update.remove.len() > PUBLISHED_INSTANCES_MAX {
         // The entry would be too large with the other changes.

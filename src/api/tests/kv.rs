@@ -30,7 +30,7 @@ fn use_keys(world: &mut World, ids: &[&str]) {
         world.write(Command::SigningKeyAdd { key_id: (*id).into(), public_key: vec![1; 32], create_time: 0 });
     }
     let keys = ids.iter().map(|id| EncryptionKey::derive(id, b"secret").unwrap()).collect();
-    world.ctx.sealer = VariableCipher::new(keys, ids.last().unwrap()).map(Arc::new);
+    world.ctx.cipher = VariableCipher::new(keys, ids.last().unwrap()).map(Arc::new);
 }
 
 fn world() -> World {
@@ -154,11 +154,11 @@ fn grace_is_given_once_between_renewals() {
 fn an_equal_value_is_no_change_even_under_a_new_keyring_key() {
     let mut world = world();
     assert!(world.kv("set", "a", "secret", "") && world.kv("set", "b", "secret", ""));
-    let (before, sealed) =
-        (world.entry("a"), |world: &World, key| world.state.kv(key).unwrap().sealed.clone().unwrap());
+    let (before, encrypted) =
+        (world.entry("a"), |world: &World, key| world.state.kv(key).unwrap().encrypted.clone().unwrap());
     assert!(
-        sealed(&world, "a") != sealed(&world, "b")
-            && !sealed(&world, "a").bytes.0.windows(6).any(|six| six == b"secret")
+        encrypted(&world, "a") != encrypted(&world, "b")
+            && !encrypted(&world, "a").bytes.0.windows(6).any(|six| six == b"secret")
     );
     use_keys(&mut world, &["k1", "k2"]);
     assert!(world.kv("set", "a", "secret", "") && world.entry("a") == before);

@@ -120,7 +120,7 @@ impl World {
             shares_log: false,
             gives_open_snapshots: false,
             gossip_secret: Default::default(),
-            shares: crate::api::quotas::Quotas::default(),
+            quotas: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };

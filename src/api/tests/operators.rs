@@ -30,8 +30,8 @@ fn key(id: &str, rekey: bool) -> Command {
 }
 
 fn put(path: &str, key_id: &str) -> Command {
-    let sealed = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![1; 40].into()) });
-    let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
+    let encrypted = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![1; 40].into()) });
+    let op = VarOp { namespace: "default".into(), path: path.into(), encrypted, ..VarOp::default() };
     Command::VarApply(VarApply { ops: vec![op] })
 }
 

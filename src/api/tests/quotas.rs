@@ -6,9 +6,9 @@ use crate::api::quotas::Quotas;
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::body::var::{FencesForgetRequest, TxnOp, TxnRequest, TxnResponse, VariablesApplyRequest};
 
-fn with_quotas(shares: Quotas) -> World {
+fn with_quotas(quotas: Quotas) -> World {
     let mut world = world();
-    world.ctx.server = Arc::new(ServerInfo { shares, ..ServerInfo::clone(&world.ctx.server) });
+    world.ctx.server = Arc::new(ServerInfo { quotas, ..ServerInfo::clone(&world.ctx.server) });
     world
 }
 

@@ -151,7 +151,7 @@ impl VariableCipher {
     ///
     /// # Errors
     /// The plaintext is longer than any variable can be (64 GiB).
-    pub(crate) fn seal(
+    pub(crate) fn encrypt(
         &self,
         namespace: &str,
         path: &str,
@@ -175,21 +175,21 @@ impl VariableCipher {
     /// Encrypts the value of a Consul key, to bytes that differ for each seed. With the seed 0 the nonce is a keyed digest
     /// of the key and the value, so the state can tell from equal bytes that a write changes nothing.
     pub(crate) fn encrypt_value(&self, seed: u64, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
-        self.seal(KV_NAMESPACE, key, seed, plain)
+        self.encrypt(KV_NAMESPACE, key, seed, plain)
     }
 
     /// Decrypts the value of a Consul key.
-    pub(crate) fn decrypt_value(&self, key: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
-        self.open(KV_NAMESPACE, key, sealed)
+    pub(crate) fn decrypt_value(&self, key: &str, encrypted: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
+        self.open(KV_NAMESPACE, key, encrypted)
     }
 
     /// Decrypts the items of the variable at this namespace and path.
     ///
     /// # Errors
     /// The key is missing, or the bytes were not encrypted with it for this location.
-    pub fn open(&self, namespace: &str, path: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
-        let key = self.keys.get(&sealed.key_id).ok_or_else(|| DecryptError::NoKey(sealed.key_id.to_string()))?;
-        let (nonce, body) = sealed.bytes.0.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError::Damaged)?;
+    pub fn open(&self, namespace: &str, path: &str, encrypted: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
+        let key = self.keys.get(&encrypted.key_id).ok_or_else(|| DecryptError::NoKey(encrypted.key_id.to_string()))?;
+        let (nonce, body) = encrypted.bytes.0.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError::Damaged)?;
         let mut plain = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = key
@@ -215,37 +215,37 @@ fn place(namespace: &str, path: &str) -> SmallVec<[u8; 128]> {
 mod tests {
     use super::*;
 
-    fn sealer(ids: &[&str]) -> VariableCipher {
+    fn cipher(ids: &[&str]) -> VariableCipher {
         let keys = ids.iter().map(|id| EncryptionKey::derive(id, b"secret").unwrap()).collect();
         VariableCipher::new(keys, ids.last().unwrap()).unwrap()
     }
 
     #[test]
     fn ciphertext_decrypts_only_intact_and_at_its_own_path() {
-        let sealer = sealer(&["a", "b"]);
-        let sealed = sealer.seal("default", "app/x", 7, b"items").unwrap();
-        assert_eq!((&*sealed.key_id, sealed.bytes.0.len()), ("b", 12 + 5 + 16));
-        assert_eq!(sealer.open("default", "app/x", &sealed).unwrap(), b"items");
+        let cipher = cipher(&["a", "b"]);
+        let encrypted = cipher.encrypt("default", "app/x", 7, b"items").unwrap();
+        assert_eq!((&*encrypted.key_id, encrypted.bytes.0.len()), ("b", 12 + 5 + 16));
+        assert_eq!(cipher.open("default", "app/x", &encrypted).unwrap(), b"items");
         for (namespace, path) in [("default", "app/y"), ("other", "app/x"), ("defaul", "tapp/x")] {
-            assert_eq!(sealer.open(namespace, path, &sealed), Err(DecryptError::Damaged));
+            assert_eq!(cipher.open(namespace, path, &encrypted), Err(DecryptError::Damaged));
         }
-        for at in 0..sealed.bytes.0.len() {
-            let mut bent = sealed.clone();
+        for at in 0..encrypted.bytes.0.len() {
+            let mut bent = encrypted.clone();
             Arc::make_mut(&mut bent.bytes.0)[at] ^= 1;
-            assert_eq!(sealer.open("default", "app/x", &bent), Err(DecryptError::Damaged), "byte {at}");
+            assert_eq!(cipher.open("default", "app/x", &bent), Err(DecryptError::Damaged), "byte {at}");
         }
-        let short = EncryptedItems { bytes: SharedBytes(vec![1; 11].into()), ..sealed };
-        assert_eq!(sealer.open("default", "app/x", &short), Err(DecryptError::Damaged));
+        let short = EncryptedItems { bytes: SharedBytes(vec![1; 11].into()), ..encrypted };
+        assert_eq!(cipher.open("default", "app/x", &short), Err(DecryptError::Damaged));
     }
 
     #[test]
     fn ciphertext_differs_by_key_and_randomness() {
-        let (one, two) = (sealer(&["a"]), sealer(&["a", "b"]));
-        let by_a = one.seal("n", "p", 1, b"x").unwrap();
+        let (one, two) = (cipher(&["a"]), cipher(&["a", "b"]));
+        let by_a = one.encrypt("n", "p", 1, b"x").unwrap();
         assert_eq!(two.open("n", "p", &by_a).unwrap(), b"x");
-        assert_ne!(by_a, one.seal("n", "p", 2, b"x").unwrap());
-        assert_ne!(by_a.bytes.0[..12], one.seal("n", "p", 1, b"y").unwrap().bytes.0[..12]);
-        let by_b = two.seal("n", "p", 1, b"x").unwrap();
+        assert_ne!(by_a, one.encrypt("n", "p", 2, b"x").unwrap());
+        assert_ne!(by_a.bytes.0[..12], one.encrypt("n", "p", 1, b"y").unwrap().bytes.0[..12]);
+        let by_b = two.encrypt("n", "p", 1, b"x").unwrap();
         assert_eq!(one.open("n", "p", &by_b), Err(DecryptError::NoKey("b".to_owned())));
         assert_eq!(format!("{two:?}"), "Sealer(2 keys)");
     }

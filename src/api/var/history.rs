@@ -41,7 +41,7 @@ type Items = BTreeMap<String, String>;
 
 /// The memory that the history may take, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HistoryRoom {
+pub struct HistorySpace {
     /// The room of the history and the data together.
     pub(crate) with_data: u64,
     /// The part that the data does not get.
@@ -49,7 +49,7 @@ pub struct HistoryRoom {
     pub(crate) most: u64,
 }
 
-impl HistoryRoom {
+impl HistorySpace {
     pub(crate) fn beside(self, data_bytes: u64) -> u64 {
         self.with_data.saturating_sub(data_bytes).max(self.least).min(self.most)
     }
@@ -58,7 +58,7 @@ impl HistoryRoom {
 /// Returns the versions of a variable, the oldest first. The last one is current if the variable has items.
 fn versions_of(state: &State, namespace: &str, path: &str) -> Vec<Arc<Version>> {
     let mut versions = state.var_versions(namespace, path).to_vec();
-    if let Some(var) = state.var(namespace, path).filter(|var| var.sealed.is_some())
+    if let Some(var) = state.var(namespace, path).filter(|var| var.encrypted.is_some())
         && versions.last().is_none_or(|last| last.content != Content::Current)
     {
         versions.push(Arc::new(Version::unrecorded(var)));
@@ -68,12 +68,12 @@ fn versions_of(state: &State, namespace: &str, path: &str) -> Vec<Arc<Version>> 
 
 /// Returns a variable as a version left it, without its lock. A deletion gives one without items.
 fn as_variable(state: &State, namespace: &str, path: &str, version: &Version) -> Var {
-    let sealed = match &version.content {
-        Content::Current => state.var(namespace, path).and_then(|var| var.sealed.clone()),
+    let encrypted = match &version.content {
+        Content::Current => state.var(namespace, path).and_then(|var| var.encrypted.clone()),
         _ => version.stored_items().cloned(),
     };
     let (namespace, path) = (namespace.into(), path.into());
-    Var { namespace, path, sealed, modify_index: version.number, modify_time: version.date, ..Var::default() }
+    Var { namespace, path, encrypted, modify_index: version.number, modify_time: version.date, ..Var::default() }
 }
 
 fn reply_index(state: &State) -> Index {

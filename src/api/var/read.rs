@@ -324,9 +324,9 @@ fn push_lock(e: &mut Encoder, id: &str, lock: &VarLock) {
 /// # Errors
 /// The key that encrypted them is missing, or they are damaged.
 pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
-    let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
-    let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
-    Ok(cipher.open(&var.namespace, &var.path, sealed)?)
+    let Some(encrypted) = &var.encrypted else { return Ok(NO_ITEMS.to_vec()) };
+    let cipher = ctx.cipher.as_deref().ok_or(NO_KEY_RING)?;
+    Ok(cipher.open(&var.namespace, &var.path, encrypted)?)
 }
 
 /// Returns a reply with the body that `write` encodes.

@@ -52,7 +52,7 @@ pub(in crate::api) fn apply(request: &Call<'_, VariablesApply>, state: &State, c
     }
     let namespace = std::mem::take(&mut args.write.namespace);
     let (op, finish) = prepare(args, &namespace, &access, ctx)?;
-    ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
+    ctx.server.quotas.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
     }
@@ -91,10 +91,10 @@ fn prepare(
     let given = var.items.as_ref().filter(|items| !items.is_empty());
     let items: Arc<[u8]> = given.map_or_else(Arc::default, Msg::to_shared);
     let (namespace, path): (Arc<str>, Arc<str>) = (var.namespace.as_str().into(), var.path.as_str().into());
-    let sealed = match (&ctx.sealer, items.is_empty()) {
+    let encrypted = match (&ctx.cipher, items.is_empty()) {
         (_, true) => None,
         (None, false) => return Err(NO_KEY_RING),
-        (Some(cipher), false) => Some(cipher.seal(&namespace, &path, ctx.seed, &items)?),
+        (Some(cipher), false) => Some(cipher.encrypt(&namespace, &path, ctx.seed, &items)?),
     };
     let wait = Duration::from_nanos(u64::try_from(requested.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
     let finish = VarFinish {
@@ -118,7 +118,7 @@ fn prepare(
         kind,
         namespace,
         path,
-        sealed,
+        encrypted,
         check_index: var.modify_index,
         lock_id: lock.id,
         ttl: lock.ttl,
@@ -303,7 +303,7 @@ pub(in crate::api) fn txn(request: &Call<'_, VariablesTxn>, state: &State, ctx: 
         ops.push(op);
         finishes.push(finish);
     }
-    ctx.server.shares.check(&ops, state, &ctx.server)?;
+    ctx.server.quotas.check(&ops, state, &ctx.server)?;
     Ok(Outcome::Propose {
         command: Command::VarApply(VarApply { ops }),
         finish: Finish::VarTxn(finishes.into_boxed_slice()),

@@ -10,7 +10,7 @@ use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 use super::agent_settings::{AgentSettings, Lent, list};
 
 /// The start of the last line, which has a checksum of the others.
-const SEAL: &str = "# holdfast replaces this file only while it is unedited: ";
+const CHECKSUM_MARK: &str = "# holdfast replaces this file only while it is unedited: ";
 /// The package's configuration. An upgrade replaces an earlier one that is unedited.
 const PACKAGED: &str = include_str!("../../../packaging/holdfastd.toml");
 /// The comment with which `packaging/configure` marks the line that it comments out.
@@ -21,11 +21,11 @@ pub(super) fn is_replaceable(text: &str) -> bool {
     let as_packaged = |line| str::strip_suffix(line, UPGRADE_MARK).and_then(|it| it.strip_prefix('#')).unwrap_or(line);
     text.trim().is_empty()
         || text.lines().map(as_packaged).eq(PACKAGED.lines())
-        || text.rsplit_once(SEAL).is_some_and(|(body, _)| sealed(body) == text)
+        || text.rsplit_once(CHECKSUM_MARK).is_some_and(|(body, _)| with_checksum(body) == text)
 }
 
-fn sealed(body: &str) -> String {
-    format!("{body}{SEAL}{:08x}\n", crc32c(body.as_bytes()))
+fn with_checksum(body: &str) -> String {
+    format!("{body}{CHECKSUM_MARK}{:08x}\n", crc32c(body.as_bytes()))
 }
 
 fn path(path: &Path) -> String {
@@ -72,7 +72,7 @@ impl Common<'_> {
         audit: &Path,
         backups: &Path,
     ) -> String {
-        sealed(&format!(
+        with_checksum(&format!(
             "{head}data_dir = {data_dir}\n\n\
              [listen]\nrpc = \"{}\"\nhttp = \"{}\"\n\n\
              # The addresses at which the other machines reach this one.\n\
@@ -131,7 +131,7 @@ impl Common<'_> {
             _ => format!("consul_https = {}   # with consul.cert_file\n", list(&more.https)),
         };
         let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
-        sealed(&format!(
+        with_checksum(&format!(
             "{head}{of_top}role = \"relay\"\n\n\
              # These ports have no TLS, so keep them on loopback.\n\
              [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = {consul}\ndns = {dns}\n{https}\n\

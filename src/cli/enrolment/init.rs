@@ -11,7 +11,7 @@ use crate::cli::operator::keyring::recovery_key;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::backup::Backup;
-use crate::edge::enrolment::found::{Founding, JOIN_TOKEN_SECS, found};
+use crate::edge::enrolment::found::{Bootstrap, JOIN_TOKEN_SECS, found};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::certificate::server_hosts;
 use crate::wire::enrolment::JoinTokenRequest;
@@ -63,7 +63,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     machine.withdraw()?;
     machine.write_config(&plan, &region, &[])?;
     let hosts = server_hosts(plan.advertised.each_ref(), &plan.name);
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         data_dir: &machine.data_dir,
         name: &plan.name,
         region: &region,
@@ -73,7 +73,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
         lifetime_secs,
         backup,
     };
-    let founded = machine.as_user(|| found(founding))?;
+    let founded = machine.as_user(|| found(bootstrap))?;
     machine.install(&founded.server, None)?;
     let (credentials, token) = founded.administrator;
     let profile = Profile::new(credentials, token, Some(machine.enrolment_dir.clone()));

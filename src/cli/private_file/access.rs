@@ -198,7 +198,8 @@ mod tests {
         // Version 2, then the owner, this user by name, the group, the mask and others (linux/posix_acl_xattr.h).
         let named = rustix::process::geteuid().as_raw();
         let entries = [(1, 6, !0), (2, 4, named), (4, 0, !0), (0x10, 4, !0), (0x20, 0, !0)];
-        let words = entries.into_iter().flat_map(|(tag, rights, id): (u32, u32, u32)| [tag | (rights << 16), id]);
+        let words =
+            entries.into_iter().flat_map(|(tag, permissions, id): (u32, u32, u32)| [tag | (permissions << 16), id]);
         let acl: Vec<u8> = [2].into_iter().chain(words).flat_map(u32::to_le_bytes).collect();
         let set = fsetxattr(File::create(&file).unwrap(), ACL_ATTRIBUTE, &acl, XattrFlags::empty());
         assert!(set.is_ok(), "SKIP: the temporary directory has no ACLs");

@@ -65,7 +65,7 @@ fn stamp(applying: &mut Applier, wall: i64, proposals: Vec<Proposal>) -> Vec<Sta
 /// Returns whether the state has changed, and the notices since the last call.
 fn published(applying: &mut Applier) -> (bool, Vec<Notice>) {
     match applying.publish(Instant::ZERO) {
-        Some(Output::Publish { root, notices }) => (root.is_some(), notices),
+        Some(Output::Publish { state, notices }) => (state.is_some(), notices),
         None => (false, Vec::new()),
         other => panic!("{other:?}"),
     }
@@ -88,8 +88,8 @@ fn notices_leave_in_one_order_whatever_came_first() {
     applying.resolve(CallId(7), Resolution::NotLeader);
     applying.apply(Index(1), Term(2), &one.data).unwrap();
     applying.notify_lease(Instant::ZERO);
-    let (root, notices) = published(&mut applying);
-    assert!(root);
+    let (state, notices) = published(&mut applying);
+    assert!(state);
     let done = Resolution::Applied { index: Index(1), result: ApplyResult::Done };
     assert_eq!(ended(&notices), [(7, Resolution::NotLeader), (1, done)]);
     let [Notice::Lease(_), Notice::Applied { index: Index(1), .. }, _, _, Notice::Installed { .. }] = &notices[..]
@@ -172,8 +172,8 @@ fn snapshots_are_due_by_entry_count() {
 #[test]
 fn a_large_state_is_not_written_for_a_few_entries() {
     let write = |path: u64, bytes: usize| {
-        let sealed = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(vec![1; bytes].into()) });
-        let op = VarOp { namespace: "default".into(), path: format!("{path}").into(), sealed, ..VarOp::default() };
+        let encrypted = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(vec![1; bytes].into()) });
+        let op = VarOp { namespace: "default".into(), path: format!("{path}").into(), encrypted, ..VarOp::default() };
         Entry { time_unix_nanos: 5, session: None, command: Command::VarApply(VarApply { ops: vec![op] }) }.encode()
     };
     let mut applying = new();
@@ -201,8 +201,8 @@ fn a_snapshot_in_place_of_entries_leaves_their_proposals_unknown() {
     let mut other = new();
     (1..=6).for_each(|index| other.apply_internal(Index(index), Term(1), 0));
     applying.install(&other.current_state());
-    let (root, notices) = published(&mut applying);
-    assert_eq!((root, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));
+    let (state, notices) = published(&mut applying);
+    assert_eq!((state, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));
     assert!(applying.is_awaited() && !applying.is_snapshot_due());
 }
 

@@ -153,10 +153,12 @@ fn bulk_bytes(command: &Command) -> usize {
         Command::ServicesCheck { update, details, checks, .. } => {
             instance_bytes(update, details) + checks.values().map(|list| list.bytes()).sum::<usize>()
         }
-        Command::VarApply(apply) => apply.ops.iter().flat_map(|op| &op.sealed).map(|items| items.bytes.0.len()).sum(),
-        Command::KvApply(op) => op.sealed.as_ref().map_or(0, |value| value.bytes.0.len()),
+        Command::VarApply(apply) => {
+            apply.ops.iter().flat_map(|op| &op.encrypted).map(|items| items.bytes.0.len()).sum()
+        }
+        Command::KvApply(op) => op.encrypted.as_ref().map_or(0, |value| value.bytes.0.len()),
         Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
-            ops.iter().flat_map(|op| &op.sealed).map(|value| value.bytes.0.len()).sum()
+            ops.iter().flat_map(|op| &op.encrypted).map(|value| value.bytes.0.len()).sum()
         }
         _ => 0,
     }

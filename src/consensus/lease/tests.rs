@@ -284,7 +284,7 @@ fn a_returning_holder_takes_its_time_from_the_log() {
     rig.write();
     rig.propose(2);
     rig.write();
-    let state = rig.replica.root();
+    let state = rig.replica.state();
     assert_eq!((state.lock_count(), state.index().0), (1, rig.log.len() as u64));
     let counted = u128::try_from(state.time_unix_nanos() - 2_000).unwrap();
     assert!(counted <= rig.now.since(start).as_nanos(), "{counted} ns");
@@ -355,5 +355,5 @@ fn a_holder_renews_its_lease_while_the_end_of_a_restore_is_applied() {
     let answer = rig.applied.take().unwrap();
     rig.input(answer);
     rig.write();
-    assert_eq!((rig.ends().len(), rig.replica.root().restore_under_way()), (2, None));
+    assert_eq!((rig.ends().len(), rig.replica.state().restore_under_way()), (2, None));
 }

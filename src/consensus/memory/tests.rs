@@ -91,7 +91,7 @@ fn replica_leads_at_once_and_resumes_from_the_end_of_the_log() {
     assert_eq!(rig.ended(), [(1, Ok(2)), (2, Ok(3))]);
     assert_eq!(rig.replica.poll_timeout(), None, "it sleeps");
     let mut again = Rig::start(rig.log);
-    assert_eq!(again.replica.root().digest(), rig.replica.root().digest());
+    assert_eq!(again.replica.state().digest(), rig.replica.state().digest());
     again.write();
     assert_eq!(again.replica.leadership().term, Term(2));
 }
@@ -153,7 +153,7 @@ fn a_snapshot_takes_the_place_of_entries() {
     rig.input(Input::SnapshotWritten { index: meta.index });
     let entries = rig.log.entries.split_off(4);
     let again = Rig::start(Recovered { snapshot: Some((meta, state)), entries, ..Recovered::default() });
-    assert_eq!(again.replica.root().digest(), rig.replica.root().digest());
+    assert_eq!(again.replica.state().digest(), rig.replica.state().digest());
 }
 
 #[test]

@@ -200,15 +200,15 @@ mod tests {
     #[test]
     fn a_step_of_a_backlog_leaves_the_room_for_the_snapshot_and_takes_at_least_one_entry() {
         let (floor_bytes, snapshot_bytes) = (1 << 20, 4 << 20);
-        for room in [0, 5_000, 40_000] {
-            let free_bytes = snapshot_bytes + floor_bytes / 4 + room;
+        for free_space in [0, 5_000, 40_000] {
+            let free_bytes = snapshot_bytes + floor_bytes / 4 + free_space;
             let disk = DiskStatus { free_bytes, floor_bytes, snapshot_bytes, is_short: true, surplus_bytes: 0 };
             let mut space = Space { disk: Some(disk), ..Space::default() };
             let mut message = Message { commit: 200, ..Message::default() };
             let entry = RaftEntry { data: vec![0; 1000].into(), ..RaftEntry::default() };
             (0..200).for_each(|_| message.entries.push(entry.clone()));
             assert!(space.trim_append(&mut message, 0, false));
-            assert!(space.unmeasured_bytes <= room.max(disk_bytes(&entry)), "{room}");
+            assert!(space.unmeasured_bytes <= free_space.max(disk_bytes(&entry)), "{free_space}");
         }
     }
 }

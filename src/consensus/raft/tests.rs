@@ -87,7 +87,7 @@ impl Rig {
     ) -> Rig {
         let replica = RaftReplica::new(ReplicaId(id), seed, limits, disk.recovered(), bootstrap, now).unwrap();
         let mut rig = Rig {
-            state: replica.root(),
+            state: replica.state(),
             replica,
             disk,
             now,
@@ -133,8 +133,8 @@ impl Rig {
                 Output::Raft(io::Output::Persist(persist)) => self.pending.push_back(persist),
                 Output::Lease(_) => panic!("raft's lease is its followers' patience"),
                 Output::Append(_) => panic!("raft keeps a hard state beside its entries"),
-                Output::Publish { root, notices } => {
-                    self.state = root.unwrap_or_else(|| self.state.clone());
+                Output::Publish { state, notices } => {
+                    self.state = state.unwrap_or_else(|| self.state.clone());
                     for notice in notices {
                         match notice {
                             Notice::Raft(io::Notice::Send(message)) => self.outbox.push(*message),

@@ -73,7 +73,7 @@ pub struct ConsensusParts {
     /// server that will never have peers.
     pub inputs: Receiver<Vec<Input>>,
     /// Cell in which the current state is published.
-    pub root: Arc<ArcSwap<State>>,
+    pub state: Arc<ArcSwap<State>>,
     /// Notices for the server, one batch per round. The thread stops after [`Notice::Fatal`].
     pub notices: Sender<Vec<Notice>>,
     /// Wakes the event loop. Called after each send on `notices`.
@@ -97,7 +97,7 @@ pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
             lease,
             commands,
             inputs,
-            root,
+            state,
             notices,
             wake,
             clock,
@@ -118,7 +118,7 @@ pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
             commands,
             inputs,
             lease,
-            current_state: root,
+            current_state: state,
             notices,
             wake,
             clock,
@@ -301,9 +301,9 @@ impl ConsensusThread {
     fn follow_outputs(&mut self) -> Result<(), ExitReason> {
         while let Some(output) = self.replica.poll_output() {
             match output {
-                Output::Publish { root, notices } => {
-                    if let Some(root) = root {
-                        self.current_state.store(root);
+                Output::Publish { state, notices } => {
+                    if let Some(state) = state {
+                        self.current_state.store(state);
                     }
                     if self.unsent_notices.is_empty() {
                         self.unsent_notices = notices

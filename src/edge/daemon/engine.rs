@@ -75,7 +75,7 @@ pub(super) fn open_database(
     clock: SystemClock,
     signals: &mut Signals,
 ) -> Result<Option<Database>, String> {
-    let (marker, secrets) = (data_dir.join(ELSEWHERE), &settings.belonging);
+    let (marker, secrets) = (data_dir.join(ELSEWHERE), &settings.cluster_secrets);
     let own = cluster_id_of(std::slice::from_ref(&settings.server_id));
     let remembered = match settings.cluster.cluster_id.as_str() {
         // Released versions wrote no cluster file on a server that bootstrapped its cluster and stayed alone.

@@ -207,7 +207,7 @@ fn serve(
         Some(_) => cluster_file::read(folder.path())?,
         None => cluster_file::read_and_check_log(folder.path())?,
     };
-    let belonging = cluster_secrets(config, folder.path(), keyring.wrapping())?;
+    let cluster_secrets = cluster_secrets(config, folder.path(), keyring.wrapping())?;
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
     let waker = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
@@ -220,8 +220,11 @@ fn serve(
             .with_enforcement(config.enforces_audit)
             .with_rotation(config)
     });
-    let settings =
-        Settings { cluster: remembered.clone(), belonging, ..settings(config, &loaded, server_id, seed, &listeners)? };
+    let settings = Settings {
+        cluster: remembered.clone(),
+        cluster_secrets,
+        ..settings(config, &loaded, server_id, seed, &listeners)?
+    };
     let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &waker, &mut signals)? else {
         return Ok(STOPPED);
     };
@@ -266,7 +269,7 @@ fn serve(
     let machine = Server::new(settings, consensus.current_state.clone(), clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
-    let channels = Channels { told: messages, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&waker) };
+    let channels = Channels { messages, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&waker) };
     let mut services = Services {
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
@@ -286,7 +289,7 @@ fn serve(
         expiry,
         succession: None,
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
-        post: inbox,
+        inbox,
         own_server: None,
         own_agent: config.is_half.then_some(own_agent),
     };
@@ -396,7 +399,7 @@ fn start_consensus(
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
     })?;
-    let current_state = Arc::new(ArcSwap::new(replica.root()));
+    let current_state = Arc::new(ArcSwap::new(replica.state()));
     let (commands, receiver) = crossbeam_channel::bounded(COMMANDS_MAX);
     let (sender, notices) = crossbeam_channel::bounded(NOTICES_MAX);
     let (channel, inputs) = ConsensusChannel::new();
@@ -418,7 +421,7 @@ fn start_consensus(
         lease,
         commands: receiver,
         inputs,
-        root: current_state.clone(),
+        state: current_state.clone(),
         notices: sender,
         wake: Box::new(move || waker.ring()),
         clock: Box::new(clock),

@@ -82,8 +82,8 @@ pub(super) fn serve(
     let id = Rng::from_seed(seed).uuid();
     // The servers enforce quotas.
     let mut settings =
-        Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
-    settings.belonging.given = super::gossip_secret(config);
+        Settings { quotas: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
+    settings.cluster_secrets.given = super::gossip_secret(config);
     if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
         let stored = registrations::load(&config.node.state_dir, &node.id, upgrade::is_successor());
         let stored = stored.map_err(|why| config.node.state_dir_error(&why))?;
@@ -101,8 +101,7 @@ pub(super) fn serve(
     let machine = Server::new(settings, current_state, clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
-    let channels =
-        Channels { told: messages, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&waker) };
+    let channels = Channels { messages, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&waker) };
     if let Some(reports) = own_server.as_ref().map(|server| server.reports.clone()) {
         let inbox = inbox.clone();
         let pass_on = move || reports.into_iter().all(|report| inbox.tell(InboxMessage::FromOwnServer(report)));
@@ -125,7 +124,7 @@ pub(super) fn serve(
         expiry,
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,
-        post: inbox,
+        inbox,
         own_server: own_server.map(|server| server.inbox),
         own_agent: None,
     };

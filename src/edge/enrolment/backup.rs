@@ -59,7 +59,7 @@ impl Backup {
         let missing_keys: Vec<String> =
             used.filter(|id| keys.files.iter().all(|(known, _)| known != id)).map(str::to_owned).collect();
         let of_ca = state.authorities().and_then(|present| state.secret_copy(Holder::Authority, &present.key));
-        if of_ca.is_some_and(|copy| missing_keys.iter().any(|id| **id == *copy.sealed.key_id)) {
+        if of_ca.is_some_and(|copy| missing_keys.iter().any(|id| **id == *copy.encrypted.key_id)) {
             return Err(lacks_keys(&missing_keys));
         }
         // The state may lack the row of a server that has been alone so far.

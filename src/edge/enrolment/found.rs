@@ -42,7 +42,7 @@ pub(crate) const JOIN_TOKEN_SECS: i64 = 86_400;
 const TERM: Term = Term(1);
 
 /// The facts about a new cluster and its first server.
-pub(crate) struct Founding<'a> {
+pub(crate) struct Bootstrap<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) name: &'a str,
     pub(crate) region: &'a str,
@@ -89,17 +89,17 @@ impl Builder {
     fn enrol(
         &mut self,
         (row, token): (Enrolment, Option<AclToken>),
-        founding: &Founding<'_>,
+        bootstrap: &Bootstrap<'_>,
         keyring: &Keyring,
     ) -> Result<Credentials, String> {
-        let record = Record::new(row.role, &row.name, founding.region, &[founding.address.to_owned()]);
+        let record = Record::new(row.role, &row.name, bootstrap.region, &[bootstrap.address.to_owned()]);
         let mut held = Credentials { record, key: new_key()?, ..Credentials::default() };
         let id = held.id()?;
         self.apply(Command::Enrol {
             enrolment: Box::new(Enrolment { id: id.clone(), ..row }),
             token: token.map(Box::new),
         })?;
-        sign(&mut held, founding.hosts, &self.state, keyring)?;
+        sign(&mut held, bootstrap.hosts, &self.state, keyring)?;
         let (expires, generation) = (held.validity().ends, held.record.generation);
         self.apply(Command::EnrolmentRenew(Renewal { id, expires, generation, ..Renewal::default() }))?;
         Ok(held)
@@ -110,15 +110,15 @@ impl Builder {
 ///
 /// # Errors
 /// A file cannot be written, or the backup cannot be used. The message names the cause.
-pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
-    let (now, data_dir) = (clock::wall(), founding.data_dir);
+pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
+    let (now, data_dir) = (clock::wall(), bootstrap.data_dir);
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
     let (mut state, mut has_retired_ca, mut narrowed) = (State::new(), false, BTreeMap::new());
-    let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
+    let mut origin = Origin { region: bootstrap.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
     let (mut cluster, mut recovery_key) = (entropy::uuid()?, RecoveryKey(entropy::bytes()?));
-    if let Some(backup) = founding.backup.take() {
+    if let Some(backup) = bootstrap.backup.take() {
         backup.keys.files.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
         // The rebuilt cluster continues the lost one, whose other snapshots must not revive tokens either.
         cluster = Some(backup.cluster.clone()).filter(|name| !name.is_empty()).unwrap_or(cluster);
@@ -151,7 +151,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         new.apply(Command::AuthoritiesRetire)?;
     }
     let kept = new.state.authorities().map(|present| present.lifetime_secs);
-    let lifetime = founding.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
+    let lifetime = bootstrap.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
     if kept != Some(lifetime) || is_ca_retired {
         // A retired CA does not sign its successor, which then says nothing about the CAs of newer snapshots.
         let replaced = kept.filter(|_| !is_ca_retired).map(|_| signing_authority(&new.state, &keyring)).transpose()?;
@@ -168,10 +168,10 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     }
     revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
 
-    let (role, name) = (EnrolledRole::Server, founding.name.to_owned());
+    let (role, name) = (EnrolledRole::Server, bootstrap.name.to_owned());
     let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };
-    let server = new.enrol((row, None), &founding, &keyring)?;
-    let administrator = enrol_administrator(&mut new, &founding, &keyring)?;
+    let server = new.enrol((row, None), &bootstrap, &keyring)?;
+    let administrator = enrol_administrator(&mut new, &bootstrap, &keyring)?;
     let roles = [EnrolledRole::Server, EnrolledRole::Server, EnrolledRole::Agent];
     let join_tokens =
         roles.into_iter().map(|role| add_join_token(&mut new, role, &server)).collect::<Result<_, _>>()?;
@@ -188,10 +188,10 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
 
 fn enrol_administrator(
     new: &mut Builder,
-    founding: &Founding<'_>,
+    bootstrap: &Bootstrap<'_>,
     keyring: &Keyring,
 ) -> Result<(Credentials, String), String> {
-    let (name, secret) = (founding.administrator.to_owned(), entropy::secret_uuid()?);
+    let (name, secret) = (bootstrap.administrator.to_owned(), entropy::secret_uuid()?);
     let token = AclToken {
         accessor_id: entropy::secret_uuid()?,
         secret_id: secret.clone(),
@@ -205,7 +205,7 @@ fn enrol_administrator(
     if is_first {
         new.apply(Command::AclBootstrap { token: Box::new(token.clone()), reset_index: 0 })?;
     }
-    Ok((new.enrol((row, (!is_first).then_some(token)), founding, keyring)?, secret))
+    Ok((new.enrol((row, (!is_first).then_some(token)), bootstrap, keyring)?, secret))
 }
 
 fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -> Result<JoinToken, String> {

@@ -112,6 +112,6 @@ pub(super) fn sign(
 pub(super) fn signing_authority<'a>(state: &'a State, keyring: &Keyring) -> Result<SigningAuthority<'a>, String> {
     let authorities = state.authorities().ok_or("it has not received the CA yet")?;
     let copy = state.secret_copy(Holder::Authority, &authorities.key).ok_or("the CA's key is lost")?;
-    let key = keyring.cipher(&copy.sealed.key_id)?.decrypt_secret(copy).map_err(|_| "the CA's key is damaged")?;
+    let key = keyring.cipher(&copy.encrypted.key_id)?.decrypt_secret(copy).map_err(|_| "the CA's key is damaged")?;
     SigningAuthority::new(authorities, &String::from_utf8_lossy(&key))
 }

@@ -122,7 +122,7 @@ impl<M: Machine> EventLoop<M> {
 
     fn resolve(&mut self, ticket: u64, host: &str, port: u16, timeout: Duration) -> Result<(), String> {
         let resolver = self.dials.resolver.get_or_insert_with(|| {
-            let inbox = self.services.post.clone();
+            let inbox = self.services.inbox.clone();
             Resolver::new(system_lookup, move |ticket, result| {
                 inbox.tell(InboxMessage::Resolved { ticket, result });
             })

@@ -196,7 +196,7 @@ impl<M: Machine> EventLoop<M> {
             free_inodes: own_dir.and_then(|dir| free_inodes(dir)),
             resident_bytes,
             descriptors: procfs::descriptors(),
-            certificates: self.services.expiry.facts(),
+            certificates: self.services.expiry.info(),
             tls: TlsStatus { public: self.public.keeper.status(), ..self.services.expiry.status() },
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),

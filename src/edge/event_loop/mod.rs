@@ -152,7 +152,7 @@ pub(crate) struct Services {
     /// Reader of the file that allows a lost management token to be replaced; `None` disables that.
     pub bootstrap_reset: Option<BootstrapReset>,
     /// Inbox sender for threads that the loop starts.
-    pub post: InboxSender,
+    pub inbox: InboxSender,
     /// The inbox of the server in this node agent's process, if there is one.
     pub own_server: Option<InboxSender>,
     /// The way to the node agent in this server's process, if there is one.
@@ -163,7 +163,7 @@ pub(crate) struct Services {
 #[derive(Debug)]
 pub(crate) struct Channels {
     /// The inbox, for messages that have no channel of their own.
-    pub told: Receiver<InboxMessage>,
+    pub messages: Receiver<InboxMessage>,
     /// Notices from the consensus thread. The daemon exits if this channel disconnects unexpectedly.
     pub notices: Receiver<Vec<Notice>>,
     /// Log lines for monitors.
@@ -280,7 +280,7 @@ impl<M: Machine> EventLoop<M> {
         if parts.hands.notifier.watchdog_interval().is_some() {
             timers.set(Instant::ZERO, Timer::Watchdog);
         }
-        let snapshot_readers = SnapshotReaders::new(&parts.hands.post);
+        let snapshot_readers = SnapshotReaders::new(&parts.hands.inbox);
         Ok(EventLoop {
             machine: parts.machine,
             poll: parts.poll,
@@ -488,7 +488,7 @@ impl<M: Machine> EventLoop<M> {
             if taken == MESSAGES_PER_TURN || !self.has_time(&mut slice) {
                 break true;
             }
-            let Ok(message) = self.channels.told.try_recv() else { break false };
+            let Ok(message) = self.channels.messages.try_recv() else { break false };
             taken += 1;
             self.handle_message(message);
         };
@@ -528,7 +528,7 @@ impl<M: Machine> EventLoop<M> {
         match message {
             InboxMessage::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
             InboxMessage::Receipt(receipt) => drop(receipt),
-            InboxMessage::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
+            InboxMessage::SigningKey { result: Ok((signer, cipher)), .. } => self.feed(Input::Keys { signer, cipher }),
             InboxMessage::SigningKey { fresh: true, result: Err(error), .. } => {
                 log::error!("cannot make a new key: error=\"{error}\"");
                 self.feed(Input::NoKey { error });

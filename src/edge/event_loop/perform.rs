@@ -68,7 +68,7 @@ impl<M: Machine> EventLoop<M> {
                 let Some(audit) = &self.services.audit else {
                     return self.follow_ups.push_back(Input::AuditSynced { ticket, is_durable: false });
                 };
-                let inbox = self.services.post.clone();
+                let inbox = self.services.inbox.clone();
                 audit.sync(&lines, move |is_durable| _ = inbox.tell(InboxMessage::AuditSynced(ticket, is_durable)));
             }
             Output::Node(output) => self.perform_for_node(output),
@@ -78,19 +78,19 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::Renew(order) => {
-                let Services { reloader: Some(reloader), keyring, post, .. } = &self.services else { return };
-                if let Err(error) = renew::start(*order, reloader.config(), keyring.clone(), post) {
+                let Services { reloader: Some(reloader), keyring, inbox, .. } = &self.services else { return };
+                if let Err(error) = renew::start(*order, reloader.config(), keyring.clone(), inbox) {
                     self.follow_ups.push_back(Input::Renewed(Box::new(Err(error.to_string().into()))));
                 }
             }
             Output::FetchKeys { source, delay } => {
-                if let Err(error) = key_fetch::start(source.clone(), delay, &self.services.post) {
+                if let Err(error) = key_fetch::start(source.clone(), delay, &self.services.inbox) {
                     self.follow_ups.push_back(Input::KeysFetched(source, Err(error.to_string())));
                 }
             }
             Output::Backup(request) => {
                 let started = match &self.services.backups {
-                    Some(backups) => backups.start(request, self.machine.backup_owner(), &self.services.post),
+                    Some(backups) => backups.start(request, self.machine.backup_owner(), &self.services.inbox),
                     None => Err("there is no directory for backups".to_owned()),
                 };
                 if let Err(error) = started {
@@ -165,7 +165,7 @@ impl<M: Machine> EventLoop<M> {
         let is_upgrading = self.is_being_replaced() || (!self.ready && super::upgrade::is_successor());
         let state_dir = self.services.reloader.as_ref().filter(|_| !is_upgrading).map(Reloader::state_dir);
         let command_user = self.services.reloader.as_ref().and_then(Reloader::command_user);
-        let answer = self.node_workers.perform(output, (tls, command_user), state_dir, &self.services.post);
+        let answer = self.node_workers.perform(output, (tls, command_user), state_dir, &self.services.inbox);
         self.follow_ups.extend(answer.map(Input::Node));
     }
 
@@ -183,7 +183,7 @@ impl<M: Machine> EventLoop<M> {
 
     pub(super) fn fetch_signing_key(&mut self, key_id: Option<String>, fresh: bool) {
         let Some(keyring) = &self.services.keyring else { return };
-        if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.services.post) {
+        if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.services.inbox) {
             if fresh {
                 log::error!("cannot make a new key: error=\"{error}\"");
                 self.follow_ups.push_back(Input::NoKey { error: error.to_string() });
@@ -222,7 +222,7 @@ impl<M: Machine> EventLoop<M> {
         }
         self.reload_wanted = false;
         let started = match &mut self.services.reloader {
-            Some(reloader) => reloader.start(&self.services.post),
+            Some(reloader) => reloader.start(&self.services.inbox),
             None => Err(std::io::Error::other("this process has no configuration to read")),
         };
         match started {
@@ -302,7 +302,7 @@ impl<M: Machine> EventLoop<M> {
     fn start_services_reload(&mut self, wanted: Option<ServicesReload>) {
         let Some(reloader) = &mut self.services.reloader else { return };
         reloader.wants_services = wanted.or(reloader.wants_services.take());
-        if let Err(error) = reloader.start_services(&self.services.post) {
+        if let Err(error) = reloader.start_services(&self.services.inbox) {
             self.follow_ups.push_back(Input::ServicesReloaded(Err(format!("services not reloaded: {error}"))));
         }
     }

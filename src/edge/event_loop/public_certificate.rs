@@ -47,7 +47,7 @@ impl<M: Machine> EventLoop<M> {
             return;
         };
         self.public.is_overtaken = false;
-        let inbox = self.services.post.clone();
+        let inbox = self.services.inbox.clone();
         let read = move || inbox.tell(InboxMessage::PublicCertificateRead(Box::new(PublicCertificate::read(&config))));
         if let Err(error) = thread::Builder::new().name("certificate".to_owned()).spawn(read) {
             log::warn!("HTTPS certificate not read, trying again: error=\"{error}\"");

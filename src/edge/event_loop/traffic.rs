@@ -16,7 +16,7 @@ use super::slice::Slice;
 use super::{EventLoop, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
-use crate::edge::net::read_order::Lane;
+use crate::edge::net::read_order::ReadQueue;
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
 /// Connections accepted by each listener in a turn.
@@ -114,9 +114,9 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn read_sockets(&mut self) -> bool {
         let mut batch = mem::take(&mut self.reads);
         self.connections.to_read.begin_turn();
-        self.read_lane(Lane::Peers, &mut batch);
+        self.read_queue(ReadQueue::Peers, &mut batch);
         self.read_fresh(&mut batch);
-        self.read_lane(Lane::Backlog, &mut batch);
+        self.read_queue(ReadQueue::Backlog, &mut batch);
         if !self.connections.handshakes.is_empty() {
             while let Some(conn) = self.connections.next_handshake(self.clock.now()) {
                 self.read_socket(conn, READ_BUFFER_BYTES, &mut batch, false);
@@ -126,10 +126,10 @@ impl<M: Machine> EventLoop<M> {
         self.connections.to_read.has_completed_pass()
     }
 
-    fn read_lane(&mut self, lane: Lane, batch: &mut ReadBatch) {
+    fn read_queue(&mut self, queue: ReadQueue, batch: &mut ReadBatch) {
         let mut slice = Slice::default();
-        while self.connections.to_read.has_due(lane) && self.has_time(&mut slice) {
-            self.read_next(lane, batch);
+        while self.connections.to_read.has_due(queue) && self.has_time(&mut slice) {
+            self.read_next(queue, batch);
         }
     }
 
@@ -145,12 +145,12 @@ impl<M: Machine> EventLoop<M> {
                 let (conn, bytes) = batch.pop();
                 self.deliver(conn, bytes);
             }
-            if !self.connections.to_read.has_due(Lane::Fresh) {
+            if !self.connections.to_read.has_due(ReadQueue::Fresh) {
                 return;
             }
-            while !batch.is_full() && self.connections.to_read.has_due(Lane::Fresh) {
+            while !batch.is_full() && self.connections.to_read.has_due(ReadQueue::Fresh) {
                 let before = self.work_began;
-                self.read_next(Lane::Fresh, batch);
+                self.read_next(ReadQueue::Fresh, batch);
                 if self.work_began != before && !self.has_time(&mut slice) {
                     return;
                 }
@@ -158,11 +158,11 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn read_next(&mut self, lane: Lane, batch: &mut ReadBatch) {
-        let Some(conn) = self.connections.next_read(lane) else { return };
+    fn read_next(&mut self, queue: ReadQueue, batch: &mut ReadBatch) {
+        let Some(conn) = self.connections.next_read(queue) else { return };
         match self.machine.handshake_stage(conn) {
             Some(stage) => self.connections.queue_handshake(conn, stage),
-            None => self.read_socket(conn, lane.share_bytes(), batch, lane == Lane::Fresh),
+            None => self.read_socket(conn, queue.share_bytes(), batch, queue == ReadQueue::Fresh),
         }
     }
 

@@ -193,7 +193,7 @@ impl<M: Machine> EventLoop<M> {
         }
         let sockets = self.acceptors.iter().map(|acceptor| Ok((acceptor.listener, acceptor.duplicate()?)));
         let started =
-            sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.services.post));
+            sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.services.inbox));
         match started {
             Ok(()) => {
                 log::info!("starting a new process to take over: program={}", succession.program.display())

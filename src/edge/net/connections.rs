@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::server::machine::HandshakeStage;
 
 use super::handshakes::Handshakes;
-use super::read_order::{Lane, ReadOrder};
+use super::read_order::{ReadOrder, ReadQueue};
 use super::socket::Socket;
 
 /// Tokens below this are not connections.
@@ -112,7 +112,7 @@ impl Connections {
         let wanted = socket.reading || socket.lingering.is_some();
         if socket.dialling.is_none() && socket.readable && wanted && !socket.eof && !socket.queued {
             socket.queued = true;
-            self.to_read.push(if socket.is_peer { Lane::Peers } else { Lane::Fresh }, conn);
+            self.to_read.push(if socket.is_peer { ReadQueue::Peers } else { ReadQueue::Fresh }, conn);
         }
     }
 
@@ -120,7 +120,7 @@ impl Connections {
     pub(in crate::edge) fn queue_rest(&mut self, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return };
         if !mem::replace(&mut socket.queued, true) {
-            self.to_read.push(if socket.is_peer { Lane::Peers } else { Lane::Backlog }, conn);
+            self.to_read.push(if socket.is_peer { ReadQueue::Peers } else { ReadQueue::Backlog }, conn);
         }
     }
 
@@ -166,8 +166,8 @@ impl Connections {
     }
 
     /// Returns the next connection of a lane to read in this turn.
-    pub(in crate::edge) fn next_read(&mut self, lane: Lane) -> Option<ConnId> {
-        let conn = self.to_read.pop(lane)?;
+    pub(in crate::edge) fn next_read(&mut self, queue: ReadQueue) -> Option<ConnId> {
+        let conn = self.to_read.pop(queue)?;
         if let Some(socket) = self.sockets.get_mut(conn.0) {
             socket.queued = false;
         }

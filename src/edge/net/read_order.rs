@@ -14,7 +14,7 @@ const BACKLOG_PER_TURN: usize = 8;
 
 /// A queue of sockets, which has its own slice of each turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::edge) enum Lane {
+pub(in crate::edge) enum ReadQueue {
     /// The sockets that lead to other servers.
     Peers,
     /// Other sockets that have just become readable.
@@ -23,12 +23,12 @@ pub(in crate::edge) enum Lane {
     Backlog,
 }
 
-impl Lane {
+impl ReadQueue {
     /// Returns the bytes that are read from a socket before the next one has its turn.
     pub(in crate::edge) fn share_bytes(self) -> usize {
         match self {
-            Lane::Fresh => 64 * 1024,
-            Lane::Peers | Lane::Backlog => 256 * 1024,
+            ReadQueue::Fresh => 64 * 1024,
+            ReadQueue::Peers | ReadQueue::Backlog => 256 * 1024,
         }
     }
 }
@@ -47,8 +47,8 @@ struct Queue {
 pub(in crate::edge) struct ReadOrder([Queue; 3]);
 
 impl ReadOrder {
-    pub(super) fn push(&mut self, lane: Lane, conn: ConnId) {
-        self.0[lane as usize].sockets.push_back(conn);
+    pub(super) fn push(&mut self, queue: ReadQueue, conn: ConnId) {
+        self.0[queue as usize].sockets.push_back(conn);
     }
 
     /// Selects the sockets for a turn. Those for which it has no time are the first of the next turn.
@@ -60,7 +60,7 @@ impl ReadOrder {
                 queue.pass_left = queue.due;
             }
         }
-        let backlog = &mut self.0[Lane::Backlog as usize];
+        let backlog = &mut self.0[ReadQueue::Backlog as usize];
         backlog.due = backlog.due.min(BACKLOG_PER_TURN);
     }
 
@@ -70,13 +70,13 @@ impl ReadOrder {
     }
 
     /// Whether a lane has another socket for this turn.
-    pub(in crate::edge) fn has_due(&self, lane: Lane) -> bool {
-        self.0[lane as usize].due > 0
+    pub(in crate::edge) fn has_due(&self, queue: ReadQueue) -> bool {
+        self.0[queue as usize].due > 0
     }
 
     /// Returns the next socket of a lane for this turn.
-    pub(super) fn pop(&mut self, lane: Lane) -> Option<ConnId> {
-        let queue = &mut self.0[lane as usize];
+    pub(super) fn pop(&mut self, queue: ReadQueue) -> Option<ConnId> {
+        let queue = &mut self.0[queue as usize];
         queue.due = queue.due.checked_sub(1)?;
         queue.pass_left = queue.pass_left.saturating_sub(1);
         queue.sockets.pop_front()
@@ -95,27 +95,30 @@ mod tests {
     #[test]
     fn a_fresh_socket_is_read_in_every_turn_and_the_backlog_by_turns() {
         let mut order = ReadOrder::default();
-        (0..20).for_each(|nth| order.push(Lane::Backlog, ConnId(nth)));
+        (0..20).for_each(|nth| order.push(ReadQueue::Backlog, ConnId(nth)));
         for (sockets, completes) in [(0..8, false), (8..16, false), (16..24, true), (24..32, false)] {
-            order.push(Lane::Fresh, ConnId(99));
+            order.push(ReadQueue::Fresh, ConnId(99));
             order.begin_turn();
-            assert_eq!(order.pop(Lane::Fresh), Some(ConnId(99)));
+            assert_eq!(order.pop(ReadQueue::Fresh), Some(ConnId(99)));
             for conn in sockets.map(|nth| ConnId(nth % 20)) {
-                assert_eq!(order.pop(Lane::Backlog), Some(conn));
-                order.push(Lane::Backlog, conn);
+                assert_eq!(order.pop(ReadQueue::Backlog), Some(conn));
+                order.push(ReadQueue::Backlog, conn);
             }
-            assert_eq!((order.pop(Lane::Backlog), order.has_completed_pass()), (None, completes));
+            assert_eq!((order.pop(ReadQueue::Backlog), order.has_completed_pass()), (None, completes));
         }
     }
 
     #[test]
     fn a_peer_passes_the_clients_for_which_earlier_turns_had_no_time() {
         let mut order = ReadOrder::default();
-        (0..3).for_each(|nth| order.push(Lane::Fresh, ConnId(nth)));
+        (0..3).for_each(|nth| order.push(ReadQueue::Fresh, ConnId(nth)));
         for nth in 0..3 {
-            order.push(Lane::Peers, ConnId(99));
+            order.push(ReadQueue::Peers, ConnId(99));
             order.begin_turn();
-            assert_eq!([order.pop(Lane::Peers), order.pop(Lane::Fresh)], [Some(ConnId(99)), Some(ConnId(nth))]);
+            assert_eq!(
+                [order.pop(ReadQueue::Peers), order.pop(ReadQueue::Fresh)],
+                [Some(ConnId(99)), Some(ConnId(nth))]
+            );
             assert_eq!(order.has_completed_pass(), nth == 2);
         }
     }

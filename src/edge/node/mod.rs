@@ -11,7 +11,7 @@ pub(crate) mod from_consul;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;
-mod own_rights;
+mod own_permissions;
 mod probe;
 pub(crate) mod registrations;
 mod renewals;
@@ -229,7 +229,7 @@ impl NodeWorkers {
                 None
             }
             NodeOutput::SavePermissions(permissions) => {
-                self.rights_file.store(&own_rights::FILE, state_dir?, own_rights::to_bytes(*permissions.0));
+                self.rights_file.store(&own_permissions::FILE, state_dir?, own_permissions::to_bytes(*permissions.0));
                 None
             }
             NodeOutput::Resolve(host) => {

@@ -93,7 +93,7 @@ fn from_format_1(mut file: Value) -> Value {
 /// deleted with their tokens. For a successor, each TTL has just been renewed, since its predecessor is still taking
 /// renewals.
 pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
-    let permissions = super::own_rights::read(state_dir).map(Box::new).map(Permissions);
+    let permissions = super::own_permissions::read(state_dir).map(Box::new).map(Permissions);
     let mut renewals = super::renewals::read(state_dir);
     let Some(stored) = read(state_dir)? else { return Ok(Registrations::new(Vec::new(), permissions)) };
     if stored.node_id == node_id {

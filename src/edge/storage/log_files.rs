@@ -87,7 +87,7 @@ struct Shared {
     opening: AtomicBool,
     /// Set by a sync that failed; nothing is synced afterwards.
     sync_failed: AtomicBool,
-    trouble: Mutex<Option<String>>,
+    error: Mutex<Option<String>>,
     /// The file and the place that were read last.
     last_read: Mutex<(PathBuf, u64)>,
 }
@@ -95,8 +95,8 @@ struct Shared {
 impl Shared {
     /// Records an error and returns the first one recorded, since later errors are usually its consequences.
     fn note(&self, what: String) -> io::Error {
-        let mut trouble = lock(&self.trouble);
-        let first = trouble.get_or_insert(what);
+        let mut error = lock(&self.error);
+        let first = error.get_or_insert(what);
         io::Error::other(first.clone())
     }
 
@@ -141,8 +141,8 @@ impl LogFiles {
     }
 
     /// Returns the first error that occurred, with its path.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        lock(&self.shared.trouble).clone()
+    pub(crate) fn error(&self) -> Option<String> {
+        lock(&self.shared.error).clone()
     }
 
     /// Returns the file and offset of the last read.

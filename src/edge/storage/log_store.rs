@@ -106,7 +106,7 @@ impl RaftEngineLog {
                 }
                 format!("{} is damaged near byte {byte}: {e}. {START_ANEW}", file.display())
             };
-            files.trouble().unwrap_or_else(damaged)
+            files.error().unwrap_or_else(damaged)
         })?;
         files.opened(&folder)?;
         sync_folder(&folder)?;
@@ -218,7 +218,7 @@ impl RaftEngineLog {
             engine.write(batch, true)
         });
         written.map_err(|why| self.fail(why))?;
-        if self.files.trouble().is_some() {
+        if self.files.error().is_some() {
             return Err(self.fail("a write failed".to_owned()));
         }
         self.stamp = stamp;
@@ -246,7 +246,7 @@ impl RaftEngineLog {
 
     fn close(&mut self) -> Result<(), String> {
         catch_panic(|| self.engine = None)?;
-        self.files.trouble().map_or(Ok(()), Err)
+        self.files.error().map_or(Ok(()), Err)
     }
 
     /// Gives up the engine without closing its files: that would sync them again.
@@ -254,7 +254,7 @@ impl RaftEngineLog {
         if let Some(engine) = self.engine.take() {
             mem::forget(engine);
         }
-        self.files.trouble().unwrap_or_else(|| format!("the log in {}: {why}", self.folder.display()))
+        self.files.error().unwrap_or_else(|| format!("the log in {}: {why}", self.folder.display()))
     }
 }
 

@@ -69,7 +69,7 @@ impl WrappingKeys {
     /// The key is larger than the cipher allows.
     pub(crate) fn wrap(&self, key_id: &str, key: &[u8]) -> Result<Vec<u8>, String> {
         let Some(Some(cipher)) = self.0.first() else { return Ok(key.to_vec()) };
-        let encrypted = cipher.seal(CONTEXT, key_id, 0, key).map_err(|_| "the key is too large")?;
+        let encrypted = cipher.encrypt(CONTEXT, key_id, 0, key).map_err(|_| "the key is too large")?;
         Ok([HEADER, &encrypted.bytes.0].concat())
     }
 

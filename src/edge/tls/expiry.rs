@@ -88,7 +88,7 @@ impl ExpiryWarnings {
     }
 
     /// Returns the expiry times in the form of [`crate::server::io::ProcessStats`].
-    pub(crate) fn facts(&self) -> Vec<(String, i64)> {
+    pub(crate) fn info(&self) -> Vec<(String, i64)> {
         self.ends.iter().map(|(end, _)| (end.name.clone(), end.unix_seconds)).collect()
     }
 
@@ -171,6 +171,6 @@ mod tests {
         }]);
         assert_eq!(expiry.due(at(0)).len(), 1);
         assert_eq!(expiry.next(at(0)), Some(Duration::from_secs(5 * 86_400)));
-        assert_eq!(expiry.facts(), [("a".to_owned(), 6 * DAY_SECONDS)]);
+        assert_eq!(expiry.info(), [("a".to_owned(), 6 * DAY_SECONDS)]);
     }
 }

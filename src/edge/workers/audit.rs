@@ -187,15 +187,15 @@ impl Audit {
     /// Makes the thread write the queued lines. Returns whether it has finished in time.
     fn await_receipt(&mut self, clock: &impl Clock) -> bool {
         self.waits.lacks_receipt &= self.receipts.try_recv().is_err();
-        let has_asked = !self.waits.lacks_receipt;
-        lock(&self.queue).wants_receipt |= has_asked;
+        let has_requested = !self.waits.lacks_receipt;
+        lock(&self.queue).wants_receipt |= has_requested;
         self.wake();
-        if has_asked {
+        if has_requested {
             let began = clock.now();
             self.waits.lacks_receipt = next_message_within(&self.receipts, self.waits.begin(began)).is_none();
             self.waits.end(began, clock.now());
         }
-        has_asked && !self.waits.lacks_receipt
+        has_requested && !self.waits.lacks_receipt
     }
 
     /// Whether writes fail or are about to, or a write or sync has been in progress for a long time.

@@ -6,7 +6,7 @@
 use crate::api::memory::{data_bytes, is_smallest_down, smallest_limit};
 use crate::api::{Ctx, portions};
 use crate::base::health::{Condition, Severity};
-use crate::server::tasks::restore::room::{OWN_COPIES, limit_for, own_restore_bytes, usable_bytes};
+use crate::server::tasks::restore::free_space::{OWN_COPIES, limit_for, own_restore_bytes, usable_bytes};
 use crate::state::State;
 
 const MEMORY_FILLING: &str = "memory_filling";
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::api::tests::World;
     use crate::api::{ServerEntry, ServerStatus};
-    use crate::server::tasks::restore::room::Room;
+    use crate::server::tasks::restore::free_space::FreeSpace;
     use crate::server::tasks::restore::unpack;
     use crate::server::tests::rig::Rig;
     use crate::wire::entry::Command;
@@ -78,10 +78,10 @@ mod tests {
     fn filled(count: usize, bytes: usize) -> Rig {
         let mut rig = Rig::new();
         for nth in 0..count {
-            let sealed = Some(EncryptedItems { key_id: "key".into(), bytes: SharedBytes(vec![0; bytes].into()) });
+            let encrypted = Some(EncryptedItems { key_id: "key".into(), bytes: SharedBytes(vec![0; bytes].into()) });
             let path = format!("{nth:0128}").into();
-            let op = VarOp { namespace: "default".into(), path, sealed, fence: 1, ..VarOp::default() };
-            let removal = (bytes == 0).then(|| VarOp { kind: VarOpKind::Delete, sealed: None, ..op.clone() });
+            let op = VarOp { namespace: "default".into(), path, encrypted, fence: 1, ..VarOp::default() };
+            let removal = (bytes == 0).then(|| VarOp { kind: VarOpKind::Delete, encrypted: None, ..op.clone() });
             for op in [Some(op), removal].into_iter().flatten() {
                 rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
             }
@@ -104,7 +104,7 @@ mod tests {
             let cause = limits.find_map(notice_at).unwrap().cause;
             assert!(cause.contains(if bytes == 0 { "fences of 1000" } else { "from 72 %" }), "{cause}");
             let begins_at = ctx.memory_bytes;
-            let is_restored = |limit| unpack(&archive, None, &Room::beside(&state, (limit, "s"))).is_ok();
+            let is_restored = |limit| unpack(&archive, None, &FreeSpace::beside(&state, (limit, "s"))).is_ok();
             assert!(is_restored(begins_at / 8 * 7) && !is_restored(begins_at / 2), "{count} of {bytes} bytes");
         }
     }

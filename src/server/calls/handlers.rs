@@ -56,10 +56,10 @@ pub(crate) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
         shares_log: settings.shares_log,
         gives_open_snapshots: settings.gives_open_snapshots,
         gossip_secret: match settings.like_consul.admit {
-            Admit::File => settings.belonging.given.clone(),
+            Admit::File => settings.cluster_secrets.given.clone(),
             Admit::Secret | Admit::All => Default::default(),
         },
-        shares: settings.shares,
+        quotas: settings.quotas,
         entropy: settings.entropy.clone(),
         config_json: settings.config_json.clone(),
     };
@@ -93,7 +93,7 @@ pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Sign
     if is_another && (may_sign || ctx.older_signer.is_none()) {
         ctx.older_signer = before;
     }
-    ctx.sealer = Some(cipher);
+    ctx.cipher = Some(cipher);
 }
 
 /// Returns whether a query must run on the handler pool.

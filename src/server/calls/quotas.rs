@@ -72,7 +72,7 @@ impl NewNodes {
 impl QuotaMonitor {
     /// Updates the gauge of the fullest namespace and, on the leader, warns of those that are nearly full.
     pub(in crate::server) fn check_namespaces(&mut self, cx: &mut ServerContext<'_>) {
-        let quotas = cx.ctx.server.shares;
+        let quotas = cx.ctx.server.quotas;
         let state = cx.current_state.load_full();
         let of_keys: Arc<str> = cx.ctx.server.consul_namespace.as_str().into();
         let namespaces = state.used().map(|(namespace, _)| namespace).chain([&of_keys]);
@@ -107,7 +107,7 @@ impl QuotaMonitor {
         // Forwarded calls count too: a relay checks nothing, and cannot be told from a server that has.
         let active = cx.calls.active(id)?;
         let (body, address) = (&active.query.body, active.query.caller.peer.ip());
-        let most = cx.ctx.server.shares.new_nodes;
+        let most = cx.ctx.server.quotas.new_nodes;
         let node_id = text_at(body, &["Node", "ID"])?;
         if most == 0 || cx.current_state.load().node(node_id).is_some() {
             return None;

@@ -21,7 +21,7 @@ use crate::server::io::work::{AppliedWrite, Attempt};
 use crate::server::io::{Job, JobOutcome, Work};
 use crate::server::tables::parked::Query;
 use crate::server::tasks::reencrypt::reencrypt;
-use crate::server::tasks::restore::room::Room;
+use crate::server::tasks::restore::free_space::FreeSpace;
 use crate::server::tasks::restore::unpack;
 
 impl AppliedWrite {
@@ -77,8 +77,10 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },
         Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
         Work::Restore { archive } => {
-            let cipher = job.ctx.sealer.as_deref().filter(|_| state.stores_digests());
-            JobOutcome::Unpacked(unpack(archive, cipher, &Room::beside(state, smallest_limit(&job.ctx))).map(Arc::new))
+            let cipher = job.ctx.cipher.as_deref().filter(|_| state.stores_digests());
+            JobOutcome::Unpacked(
+                unpack(archive, cipher, &FreeSpace::beside(state, smallest_limit(&job.ctx))).map(Arc::new),
+            )
         }
     }
 }

@@ -222,7 +222,7 @@ impl Server {
 
     /// Starts serving as leader once the keys are loaded. Held calls are served then, so that no caller has to retry.
     pub(super) fn begin_to_serve(&mut self, now: Instant) {
-        if self.ctx.sealer.is_none() || self.awaits_initial_token() || !self.leader.on_keys() {
+        if self.ctx.cipher.is_none() || self.awaits_initial_token() || !self.leader.on_keys() {
             return;
         }
         self.ctx.is_leader = self.leader.serves();

@@ -154,7 +154,7 @@ impl Server {
                 if error.kind == RenewalErrorKind::NotEnrolled {
                     self.on_relay_refused();
                 }
-                let lacks_key = lacks_authority_key(&self.current_state.load(), &self.ctx) && self.ctx.sealer.is_some();
+                let lacks_key = lacks_authority_key(&self.current_state.load(), &self.ctx) && self.ctx.cipher.is_some();
                 let remedy = lacks_key.then_some(RESTORE_CA_KEY).or(error.kind.remedy());
                 let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
                 self.outputs

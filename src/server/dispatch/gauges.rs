@@ -106,7 +106,7 @@ impl Server {
                 set_service_gauges(&mut self.outputs.metrics, &state);
                 let fill = data_fill(&state, &self.ctx);
                 self.outputs.metrics.set(Id::DataBytes, fill.bytes as f64);
-                self.outputs.metrics.set(Id::DataRoom, fill.room_bytes as f64);
+                self.outputs.metrics.set(Id::DataSpace, fill.room_bytes as f64);
                 self.outputs.metrics.set(Id::DataFill, fill.ratio());
             }
         }

@@ -3,7 +3,7 @@
 use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::Finish;
 use crate::api::portions;
-use crate::api::var::history::HistoryRoom;
+use crate::api::var::history::HistorySpace;
 use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
 use crate::server::tasks::history::Retention;
@@ -17,25 +17,26 @@ impl Server {
         state.records_losses() || self.peers.check_all_support(state, CommandTag::HistoryTrim as u64).is_ok()
     }
 
-    pub(super) fn history_room(&self, state: &State) -> HistoryRoom {
+    pub(super) fn history_space(&self, state: &State) -> HistorySpace {
         if !self.ctx.server.keeps_history {
-            return HistoryRoom::default();
+            return HistorySpace::default();
         }
         let cap = if self.trims_fairly(state) { portions::HISTORY } else { portions::SMALL_HISTORY };
-        let mut room = room_in_memory(smallest_limit(&self.ctx).0, cap, self.restores.needed_bytes());
+        let mut free_space = room_in_memory(smallest_limit(&self.ctx).0, cap, self.restores.needed_bytes());
         // With a shared log, the snapshots are in the database.
         if !self.settings.shares_log {
-            room.most = room.most.min(room_on_disks(self.space.own, &self.ctx.servers, state.history_bytes()));
+            free_space.most =
+                free_space.most.min(room_on_disks(self.space.own, &self.ctx.servers, state.history_bytes()));
         }
-        room
+        free_space
     }
 
     fn history_bytes_max(&self, state: &State) -> u64 {
-        let room = self.history_room(state);
-        match room.beside(self.budget.state.data_bytes as u64) {
+        let free_space = self.history_space(state);
+        match free_space.beside(self.budget.state.data_bytes as u64) {
             bytes if state.history_bytes() < bytes / 2 => bytes,
             // No version may go for data that has been deleted since it was measured. The room allows for a restore.
-            _ => room.beside((data_bytes(state) as u64).saturating_sub(state.staged_restore_bytes())),
+            _ => free_space.beside((data_bytes(state) as u64).saturating_sub(state.staged_restore_bytes())),
         }
     }
 

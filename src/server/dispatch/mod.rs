@@ -111,7 +111,7 @@ impl Server {
             Input::Notices(notices) => self.on_notices(now, notices),
             Input::AuditSynced { ticket, is_durable } => self.on_audit_synced(now, ticket, is_durable),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
-            Input::Keys { signer, sealer } => self.on_keys(signer, sealer),
+            Input::Keys { signer, cipher } => self.on_keys(signer, cipher),
             Input::NoKey { error } => self.keys.on_no_key(&error),
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),

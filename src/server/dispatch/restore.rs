@@ -39,7 +39,7 @@ impl Server {
         if has_history && !state.records_losses() && self.trims_fairly(&state) {
             self.writes.propose_own(Command::HistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
         }
-        let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
+        let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
         let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreKeepingAcls as u64).err();
         let (wall, cipher) = (self.ctx.wall, cipher.as_deref());

@@ -34,7 +34,7 @@ impl Server {
     pub(super) fn drive_tasks(&mut self, now: Instant, input: tasks::Input<'_>) {
         let state = self.current_state.load_full();
         let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
-        let active_key = self.ctx.sealer.as_ref().map(|cipher| &**cipher.active_id());
+        let active_key = self.ctx.cipher.as_ref().map(|cipher| &**cipher.active_id());
         let watches_agents = matches!(input, tasks::Input::Due { .. })
             && self.leader.leads_with_lease(now)
             && self.space.takes_deletions()
@@ -182,7 +182,7 @@ impl Server {
         let state = self.current_state.load_full();
         // While the log is read from a database, the state goes through its past and may need keys that are long gone.
         let is_current = !self.settings.shares_log || self.leader.database.is_readable;
-        let correction = self.keys.files.compare(now, &state, self.ctx.sealer.as_ref().filter(|_| is_current));
+        let correction = self.keys.files.compare(now, &state, self.ctx.cipher.as_ref().filter(|_| is_current));
         if let Some(key_ids) = self.keys.files.take_unrecorded(self.ctx.is_leader) {
             self.writes.propose_own(Command::KeysRetire { key_ids }, OwnProposal::Other);
         }

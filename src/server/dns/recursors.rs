@@ -24,7 +24,7 @@ use super::standings::Standings;
 use super::{Client, WAITING_MAX};
 
 /// Longest time after which a flight asks the next recursor too, or else repeats its query.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Number of queries from which a flight repeats none.
 const QUERIES_MAX: usize = 3;
 /// Maximum number of attempts, beside the newest of each flight, that wait for a late reply.
@@ -111,8 +111,8 @@ impl Attempt {
     }
 }
 
-fn patience(cx: &ServerContext<'_>) -> Duration {
-    PATIENCE.min(cx.settings.recursion.timeout)
+fn timeout(cx: &ServerContext<'_>) -> Duration {
+    TIMEOUT.min(cx.settings.recursion.timeout)
 }
 
 /// The state machine that asks the recursors. Each method that can end a flight returns its waiters, which need a
@@ -200,7 +200,7 @@ impl Recursors {
             flight.waiting.push(waiter);
             // A long timeout must not keep a client's retry from a recursor that is back.
             let is_idle =
-                cx.now.since(flight.began_at) >= key.0.limits().retry_for && cx.now.since(flight.sent_at) >= PATIENCE;
+                cx.now.since(flight.began_at) >= key.0.limits().retry_for && cx.now.since(flight.sent_at) >= TIMEOUT;
             if is_idle && key.0 == Purpose::ForwardUdp {
                 flight.sent_at = cx.now;
                 flight.open.iter().for_each(|attempt| attempt.send(cx));
@@ -235,7 +235,7 @@ impl Recursors {
             (Some(attempt), _) => {
                 attempt.send(cx);
                 flight.tried.push(attempt.to);
-                (flight.sent_at, flight.due) = (now, now + patience(cx));
+                (flight.sent_at, flight.due) = (now, now + timeout(cx));
             }
             (None, _) if !is_due && !flight.open.is_empty() => {}
             (None, Some(ends_at)) => flight.due = ends_at,
@@ -266,7 +266,7 @@ impl Recursors {
         self.tickets.insert(attempt.ticket, id);
         flight.open.push(attempt);
         flight.tried.push(to);
-        (flight.sent_at, flight.due) = (cx.now, cx.now + patience(cx));
+        (flight.sent_at, flight.due) = (cx.now, cx.now + timeout(cx));
         self.keep(id, flight)
     }
 
@@ -283,7 +283,7 @@ impl Recursors {
 
     /// Closes an attempt that has had no reply. Its recursor has failed if it has had time for one.
     fn give_up(&mut self, cx: &mut ServerContext<'_>, attempt: &Attempt) {
-        let is_late = cx.now.since(attempt.sent_at) >= patience(cx);
+        let is_late = cx.now.since(attempt.sent_at) >= timeout(cx);
         self.close(cx, attempt.ticket, if is_late { "timeout" } else { "overtaken" });
         if is_late {
             self.standings.on_failure(cx, (attempt.to, attempt.sent_at), Some(&attempt.query), "no reply in time");

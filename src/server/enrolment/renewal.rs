@@ -65,7 +65,7 @@ pub(in crate::server) struct Renewer {
     /// Whether a leader has refused the key, and none has accepted it since.
     pub(in crate::server) is_refused: bool,
     /// Whether this process has made an attempt.
-    has_asked: bool,
+    has_requested: bool,
     is_in_flight: bool,
     /// Whether the further names have changed since the last attempt began.
     has_new_names: bool,
@@ -89,7 +89,7 @@ impl Renewer {
             rng: Rng::from_seed(!seed),
             jitter: seed,
             is_recorded: false,
-            has_asked: false,
+            has_requested: false,
             is_in_flight: false,
             has_new_names: false,
             backoff: Backoff::default(),
@@ -133,7 +133,7 @@ impl Renewer {
         };
         let left = if is_due { 0 } else { (renewal_time - seconds).unsigned_abs() };
         // A server that was revoked while it was down finds no leader, and must not wait to learn why.
-        let may_be_revoked = self.is_refused || view.is_turned_away || (view.serves_state && !self.has_asked);
+        let may_be_revoked = self.is_refused || view.is_turned_away || (view.serves_state && !self.has_requested);
         let check_in = (may_be_revoked || (!self.is_recorded && view.has_leader)).then_some(now);
         let due_at = now + Duration::from_secs(left).min(SLEEP_MAX);
         let wanted_at = self.planned.into_iter().flatten().chain(check_in).fold(due_at, Instant::min);
@@ -146,7 +146,7 @@ impl Renewer {
             self.next = Some(start_at);
             return None;
         }
-        (self.is_in_flight, self.has_asked, self.has_new_names) = (true, true, false);
+        (self.is_in_flight, self.has_requested, self.has_new_names) = (true, true, false);
         // A state that is older than the certificate has a CA that may no longer be trusted.
         let can_sign = self.is_server && view.generation >= self.held.generation;
         Some(if can_sign && (is_due || has_new_authority) { Source::OwnState } else { Source::Servers })

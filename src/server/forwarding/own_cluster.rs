@@ -83,7 +83,7 @@ impl Forwarding {
     }
 
     /// Judges the answer to [`Forwarding::ask_cluster`].
-    pub(in crate::server) fn judge_cluster(&self, how: OutboundResult) -> Result<(), String> {
+    pub(in crate::server) fn check_cluster_reply(&self, how: OutboundResult) -> Result<(), String> {
         let table = ServersResponse::from_bytes(&how.answer().map_err(|refusal| refusal.text)?).unwrap_or_default();
         self.own_cluster.as_ref().is_none_or(|own| own.has(&table)).then_some(()).ok_or(OTHER_CLUSTER.to_owned())
     }
@@ -105,7 +105,7 @@ impl Forwarding {
         at: (&str, ConnId),
         how: OutboundResult,
     ) {
-        let result = self.judge_cluster(how);
+        let result = self.check_cluster_reply(how);
         self.outbound.on_checked(cx.now, &mut cx.conns.table, at, result);
     }
 }

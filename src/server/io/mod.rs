@@ -216,7 +216,7 @@ pub enum Input<'a> {
         /// Signs identities.
         signer: Arc<Signer>,
         /// Encrypts and decrypts the items of variables.
-        sealer: Arc<VariableCipher>,
+        cipher: Arc<VariableCipher>,
     },
     /// A fresh key could not be put on disk.
     NoKey {

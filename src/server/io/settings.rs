@@ -118,7 +118,7 @@ pub struct Settings {
     /// Cluster metadata read from disk.
     pub cluster: ClusterFile,
     /// Secrets with which this server proves that it belongs to the cluster.
-    pub belonging: ClusterSecrets,
+    pub cluster_secrets: ClusterSecrets,
     /// TLS configuration for dialling servers; `None` for plaintext.
     pub dial_tls: Option<TlsClient>,
     /// Time after which a silent server is removed, if the others can do without it; zero: never.
@@ -216,7 +216,7 @@ pub struct Settings {
     /// The address or host name that the Consul listener reports for this machine.
     pub consul_host: String,
     /// Quotas per namespace and per client.
-    pub shares: Quotas,
+    pub quotas: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
     pub audit: bool,
     /// `audit.enforce`
@@ -320,7 +320,7 @@ impl Settings {
             consul_namespace: config.consul_namespace.clone(),
             consul_max_value_bytes: config.consul_max_value_bytes,
             consul_host: String::new(),
-            shares: Quotas {
+            quotas: Quotas {
                 variables: config.variables_per_namespace,
                 variable_bytes: config.variable_bytes_per_namespace,
                 new_nodes: config.new_nodes_per_client,
@@ -347,7 +347,7 @@ impl Settings {
             enrolment: None,
             replica: ReplicaId(0),
             cluster: ClusterFile::default(),
-            belonging: ClusterSecrets::default(),
+            cluster_secrets: ClusterSecrets::default(),
             dial_tls: None,
             certificates: CertificatePolicy::default(),
             rpc_security: Security::default(),
@@ -386,7 +386,7 @@ impl Settings {
             http_max_conns_per_client: 0,
             events_buffer_bytes: 1024 * 1024,
             prometheus: false,
-            shares: Quotas::default(),
+            quotas: Quotas::default(),
             backup_keep: 1,
             version: "test".to_owned(),
             ..defaults

@@ -64,7 +64,7 @@ struct Lookup {
     /// Time after which the caller wants an old result.
     limit: Duration,
     /// A time at which the servers had yet to compute the awaited reply.
-    asked_at: Instant,
+    requested_at: Instant,
     /// Time of the next check; `None` if the caller accepts no old result.
     check_at: Option<Instant>,
     /// Time at which forwarding last failed.
@@ -127,7 +127,8 @@ impl Lookups {
         self.timers.reschedule(None, check_at, id);
         self.by_key.entry(request.key).or_default().insert(id);
         let round = Round::new(limit);
-        let lookup = Lookup { request, limit, asked_at: now, check_at, failed_at: None, unserved_since: None, round };
+        let lookup =
+            Lookup { request, limit, requested_at: now, check_at, failed_at: None, unserved_since: None, round };
         self.by_call.insert(id, lookup);
     }
 
@@ -214,13 +215,13 @@ impl Lookups {
         } else {
             self.replaced_at.take_if(|at| now.since(*at) >= OUTAGE_MIN);
             // Nothing overtakes a reply that has taken no time.
-            cache.store(now, request, &listing, Some(lookup.asked_at), cx.settings.memory_bytes)
-                || lookup.asked_at == now
+            cache.store(now, request, &listing, Some(lookup.requested_at), cx.settings.memory_bytes)
+                || lookup.requested_at == now
         };
         if is_accepted {
             return None;
         }
-        lookup.asked_at = now;
+        lookup.requested_at = now;
         active.query.body = replace_fields(&active.query.body, &["AllowStale"], &[])?;
         (active.fields.allow_stale, active.answered_remotely) = (false, false);
         active.retries.start_anew();

@@ -115,7 +115,7 @@ impl Peers {
                 false => ServerStatus::Alive,
             },
             last_heard: Some(Duration::ZERO),
-            patience: LinkTiming::of(cx.settings.election_timeout).beat * 2,
+            timeout: LinkTiming::of(cx.settings.election_timeout).beat * 2,
             last_index: index,
             last_term: cx.leader.known.term.0,
             // Use the same report as for the others, up to a second old; otherwise they would all seem to lag.
@@ -160,7 +160,7 @@ impl Peers {
             build: server.build.clone(),
             status,
             last_heard: heard,
-            patience: LinkTiming::of(cx.settings.election_timeout).beat * 2,
+            timeout: LinkTiming::of(cx.settings.election_timeout).beat * 2,
             last_index: peer.beat.last_index.max(progress.map_or(0, |progress| progress.matched.0)),
             last_term: peer.beat.term,
             matched: progress.map_or(0, |progress| progress.matched.0),

@@ -99,7 +99,7 @@ impl std::fmt::Debug for Proofs {
 
 impl Proofs {
     pub(super) fn new(settings: &Settings) -> Proofs {
-        let ClusterSecrets { kept, given } = settings.belonging.clone();
+        let ClusterSecrets { kept, given } = settings.cluster_secrets.clone();
         let mut proofs = Proofs {
             own_id: settings.server_id.clone(),
             entropy: hmac::Key::new(hmac::HMAC_SHA256, &settings.entropy.0),

@@ -236,7 +236,7 @@ impl NodeSessions {
         conn: ConnId,
         how: OutboundResult,
     ) {
-        match forwarding.judge_cluster(how) {
+        match forwarding.check_cluster_reply(how) {
             Ok(()) => self.introduce(cx, forwarding, node_id, conn),
             Err(why) => self.step(cx, node_id, |one, step| one.on_introduced(step, conn, Err(&why))),
         }

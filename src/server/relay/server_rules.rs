@@ -51,7 +51,7 @@ enum Acls {
 
 /// A call of an inquiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Question {
+enum Request {
     #[default]
     Token,
     Origins,
@@ -75,7 +75,7 @@ pub(in crate::server) struct ServerRules {
     /// Whether a call is in flight.
     is_asking: bool,
     /// The call in flight, or else the next one.
-    question: Question,
+    request: Request,
     /// The token of the last call.
     pub(super) token: Token,
     /// Time of the next inquiry, and the earliest to which a change may advance it.
@@ -107,9 +107,7 @@ impl ServerRules {
 
     /// Whether the relay knows enough to declare itself ready.
     pub(in crate::server) fn allows_serving(&self) -> bool {
-        self.has_inquired
-            && self.other_regions.is_none()
-            && !matches!(self.question, Question::Region | Question::Regions)
+        self.has_inquired && self.other_regions.is_none() && !matches!(self.request, Request::Region | Request::Regions)
     }
 
     /// Whether the servers are known to require tokens. Until they are, the origin policy applies its stricter checks.
@@ -140,11 +138,11 @@ impl ServerRules {
         self.turn = self.turn.wrapping_add(1);
         self.token = cx.settings.relay.as_ref().map(|relay| relay.token.clone()).unwrap_or_default();
         let auth_token = self.token.0.clone();
-        let (method, region) = match self.question {
-            Question::Token => (methods::AclWhoAmI::NAME, cx.settings.region.clone()),
-            Question::Origins => (methods::AgentSelf::NAME, cx.settings.region.clone()),
-            Question::Region => (methods::HoldfastHealth::NAME, String::new()),
-            Question::Regions => (methods::RegionList::NAME, String::new()),
+        let (method, region) = match self.request {
+            Request::Token => (methods::AclWhoAmI::NAME, cx.settings.region.clone()),
+            Request::Origins => (methods::AgentSelf::NAME, cx.settings.region.clone()),
+            Request::Region => (methods::HoldfastHealth::NAME, String::new()),
+            Request::Regions => (methods::RegionList::NAME, String::new()),
         };
         let query = QueryOptions { region, allow_stale: true, auth_token, ..QueryOptions::default() };
         // A server refuses a forwarded call for another region, even if it knows that region.
@@ -163,20 +161,20 @@ impl ServerRules {
         result: Result<Box<[u8]>, Refusal>,
     ) {
         self.is_asking = false;
-        let question = std::mem::take(&mut self.question);
+        let request = std::mem::take(&mut self.request);
         let acls = match result {
-            _ if question == Question::Region => {
+            _ if request == Request::Region => {
                 let health = result.ok().and_then(|body| HealthResponse::from_bytes(&body).ok());
                 return match health.filter(|health| !health.region.is_empty()) {
                     Some(health) => self.on_wrong_region(cx, vec![health.region]),
-                    None => self.ask_next(cx.now, Question::Regions),
+                    None => self.ask_next(cx.now, Request::Regions),
                 };
             }
-            _ if question == Question::Regions => {
+            _ if request == Request::Regions => {
                 let regions = result.ok().and_then(|body| Vec::from_bytes(&body).ok());
                 return self.on_wrong_region(cx, regions.unwrap_or_default());
             }
-            Ok(body) if question == Question::Origins => {
+            Ok(body) if request == Request::Origins => {
                 self.origins = origins_in(&body).unwrap_or_default();
                 (self.has_inquired, self.backoff) = (true, Backoff::default());
                 return;
@@ -188,9 +186,9 @@ impl ServerRules {
                 // Older Nomad servers without ACLs name no token either, so nothing follows from this.
                 None => return self.on_failure(cx.now),
             },
-            Err(refusal) if refusal.kind.rejects_token() && question == Question::Token => Acls::Refused,
+            Err(refusal) if refusal.kind.rejects_token() && request == Request::Token => Acls::Refused,
             Err(refusal) if refusal.kind == ErrorKind::NoPathToRegion => {
-                return self.ask_next(cx.now, Question::Region);
+                return self.ask_next(cx.now, Request::Region);
             }
             Err(Refusal { class, text, .. }) => {
                 if class == Class::Refused {
@@ -203,7 +201,7 @@ impl ServerRules {
         (self.acls, self.other_regions) = (Some(acls), None);
         self.adopt_token(acls, forwarding);
         if acls == Acls::Off && !forwarding.fronts_nomad() {
-            self.ask_next(cx.now, Question::Origins);
+            self.ask_next(cx.now, Request::Origins);
         } else {
             (self.has_inquired, self.backoff) = (true, Backoff::default());
         }
@@ -221,8 +219,8 @@ impl ServerRules {
         }
     }
 
-    fn ask_next(&mut self, now: Instant, question: Question) {
-        (self.question, self.due) = (question, now);
+    fn ask_next(&mut self, now: Instant, request: Request) {
+        (self.request, self.due) = (request, now);
     }
 
     fn on_wrong_region(&mut self, cx: &mut ServerContext<'_>, mut regions: Vec<String>) {

@@ -17,7 +17,7 @@ use crate::server::conns::Connections;
 use crate::server::conns::http_cache::HttpState;
 use crate::server::io::Settings;
 use crate::server::outputs::Outputs;
-use crate::server::tasks::restore::room::Room;
+use crate::server::tasks::restore::free_space::FreeSpace;
 use crate::server::tasks::restore::{RestoreResult, Restores};
 
 /// The parts of the server that streams and HTTP responses use, borrowed for one input.
@@ -48,8 +48,9 @@ impl StreamContext<'_> {
 
     /// Begins a restore within the memory that the state leaves.
     pub(super) fn begin_restore(&mut self, caller: Key, options: Options) -> RestoreResult<()> {
-        let room = Room::beside(&self.current_state.load(), (self.settings.memory_bytes, self.settings.name.as_str()));
-        self.restores.begin(caller, self.is_leader, options, room)
+        let free_space =
+            FreeSpace::beside(&self.current_state.load(), (self.settings.memory_bytes, self.settings.name.as_str()));
+        self.restores.begin(caller, self.is_leader, options, free_space)
     }
 
     /// Resets a stream, and ignores its further events.

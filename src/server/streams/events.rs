@@ -313,7 +313,8 @@ mod tests {
     #[test]
     fn events_do_not_keep_the_items_of_deleted_variables() {
         let items = SharedBytes(vec![0; 30_000].into());
-        let var = Var { sealed: Some(EncryptedItems { key_id: "k".into(), bytes: items.clone() }), ..Var::default() };
+        let var =
+            Var { encrypted: Some(EncryptedItems { key_id: "k".into(), bytes: items.clone() }), ..Var::default() };
         let (mut buffer, mut events) = (EventBuffer::new(1 << 20, 0), event());
         events[0].payload = Payload::Variable(Arc::new(var), true);
         buffer.push(1, events);

@@ -136,7 +136,7 @@ pub(in crate::server) struct ActiveCall {
     /// Whether the call is answered from the result that its session has stored.
     pub(in crate::server) is_replayed: bool,
     /// The last call that this process has made to the servers on behalf of this one. It ends with this call.
-    question: Option<CallId>,
+    request: Option<CallId>,
     /// The name of a command's caller for the audit log, as far as the servers have told it.
     pub(in crate::server) accessor: String,
     /// Whether this is a batch whose forwarder is believed about its callers.
@@ -224,7 +224,7 @@ impl ActiveCall {
             maybe_applied: false,
             renumberings: 0,
             is_replayed: false,
-            question: None,
+            request: None,
             accessor: String::new(),
             has_trusted_ports: false,
             is_audited: false,
@@ -353,8 +353,8 @@ impl Call {
     }
 
     /// Returns the last question that was asked on behalf of the call.
-    pub(in crate::server) fn question(&self) -> Option<CallId> {
-        if let Phase::Active(active) = &self.phase { active.question } else { None }
+    pub(in crate::server) fn request(&self) -> Option<CallId> {
+        if let Phase::Active(active) = &self.phase { active.request } else { None }
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -412,11 +412,11 @@ impl Calls {
     /// Adds a question to the servers on behalf of the call that `origin` names, and routes it.
     pub(in crate::server) fn ask(&mut self, now: Instant, origin: Origin, query: Query, fields: RouteFields) {
         let (Origin::Agent(asker) | Origin::Command(asker)) = origin else { return };
-        let question = self.begin(now, origin, query, fields, None);
+        let request = self.begin(now, origin, query, fields, None);
         if let Some(active) = self.active(asker) {
-            active.question = Some(question);
+            active.request = Some(request);
         }
-        self.resume(question, Next::Route);
+        self.resume(request, Next::Route);
     }
 
     pub(in crate::server) fn get(&self, id: CallId) -> Option<&Call> {

@@ -134,7 +134,7 @@ impl Heartbeats {
     /// Extends all timers by the duration of a stall of this server, during which no heartbeat could be read.
     ///
     /// A node that tried in vain gets at least as long again to come back, up to the failover TTL.
-    pub(crate) fn stood_still(&mut self, now: Instant, time: Duration) {
+    pub(crate) fn stalled(&mut self, now: Instant, time: Duration) {
         self.postpone(time, now + time.min(self.times.failover_ttl));
     }
 
@@ -298,11 +298,11 @@ mod tests {
         all.reset(at(0), &a, Duration::from_secs(12), false);
         all.reset(at(9), &b, Duration::from_secs(20), false);
         // From 10 s to 40 s.
-        all.stood_still(at(40), Duration::from_secs(30));
+        all.stalled(at(40), Duration::from_secs(30));
         assert_eq!(missed(&mut all, at(69)), None, "each has as long to come back");
         assert_eq!((missed(&mut all, at(70)), missed(&mut all, at(70))), (Some(a), Some(b.clone())));
         all.reset(at(0), &b, Duration::from_secs(12), false);
-        all.stood_still(at(9000), Duration::from_secs(8999));
+        all.stalled(at(9000), Duration::from_secs(8999));
         assert_eq!(all.next(), Some(at(9300)), "as after a change of leader");
     }
 

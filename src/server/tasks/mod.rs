@@ -269,7 +269,7 @@ impl LeaderTasks {
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
-                self.heartbeat_expiry.heartbeats.stood_still(at.now, time);
+                self.heartbeat_expiry.heartbeats.stalled(at.now, time);
                 self.liveness.clock.on_stall(at.now, time, at.state.agents().len());
                 self.sessions.on_stall();
                 // The grace entry must precede the lock renewals that are read next, or they would come too late.

@@ -100,7 +100,7 @@ impl ReencryptedBatch {
 pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> ReencryptedBatch {
     let mut batch = ReencryptedBatch::default();
     let newest = state.signing_keys().last().map(|key| key.key_id.as_str());
-    let Some(cipher) = ctx.sealer.as_ref().filter(|cipher| Some(&**cipher.active_id()) == newest) else { return batch };
+    let Some(cipher) = ctx.cipher.as_ref().filter(|cipher| Some(&**cipher.active_id()) == newest) else { return batch };
     let mut key_ids = Vec::new();
     for (key_id, rows) in state.keys_to_reencrypt() {
         if key_id == UNENCRYPTED || cipher.has(key_id) {
@@ -116,7 +116,7 @@ pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> Ree
     }
     let vars = state.vars_under_keys(&key_ids, most);
     let vars =
-        vars.iter().filter_map(|var| Some(((&*var.namespace, &*var.path), var.modify_index, var.sealed.as_ref()?)));
+        vars.iter().filter_map(|var| Some(((&*var.namespace, &*var.path), var.modify_index, var.encrypted.as_ref()?)));
     batch.items = reencrypt_items(vars, cipher, ctx.seed, &mut batch);
     if batch.items.is_empty() {
         kv::reencrypt(most, &key_ids, state, cipher, &mut batch);
@@ -145,11 +145,11 @@ fn reencrypt_items<'a>(
         }
         let again = cipher
             .open(namespace, path, old)
-            .and_then(|plain| cipher.seal(namespace, path, seed.wrapping_add(nth), &plain));
+            .and_then(|plain| cipher.encrypt(namespace, path, seed.wrapping_add(nth), &plain));
         match again {
-            Ok(sealed) => {
-                bytes += sealed.bytes.0.len();
-                items.push(ReencryptedVar { namespace: namespace.into(), path: path.into(), modify_index, sealed });
+            Ok(encrypted) => {
+                bytes += encrypted.bytes.0.len();
+                items.push(ReencryptedVar { namespace: namespace.into(), path: path.into(), modify_index, encrypted });
             }
             Err(error) => {
                 batch.damaged += 1;
@@ -325,7 +325,7 @@ mod tests {
             namespace: "n".into(),
             path: "p".into(),
             modify_index: 1,
-            sealed: EncryptedItems::default(),
+            encrypted: EncryptedItems::default(),
         };
         let batch = ReencryptedBatch { items: vec![one], ..ReencryptedBatch::default() };
         all.start(&mut actions);

@@ -4,8 +4,8 @@
 //! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
 //! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
+pub(in crate::server) mod free_space;
 pub(in crate::server) mod plan;
-pub(in crate::server) mod room;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 
+use self::free_space::FreeSpace;
 use self::plan::{Plan, Target};
-use self::room::Room;
 use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
@@ -89,7 +89,7 @@ struct Restore {
 
 enum Phase {
     /// The archive is being uploaded.
-    Receiving(Vec<u8>, Room),
+    Receiving(Vec<u8>, FreeSpace),
     /// The archive is being unpacked and validated, by the job with this run number. The archive has so many bytes.
     Unpacking(u64, u64),
     /// The snapshot's keys are being looked for on the disk.
@@ -150,22 +150,22 @@ impl fmt::Debug for Unpacked {
 /// Returns the reason why the archive cannot be restored.
 #[cfg(test)]
 pub(crate) fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
-    let (meta, state, _) = looked_through(bytes, &Room::UNLIMITED)?;
+    let (meta, state, _) = looked_through(bytes, &FreeSpace::UNLIMITED)?;
     Ok((meta, state))
 }
 
-fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary), String> {
+fn looked_through(bytes: &[u8], free_space: &FreeSpace) -> Result<(Meta, Vec<u8>, Summary), String> {
     if bytes.len() > MAX_ARCHIVE_BYTES {
         return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
     }
     let (mut state, mut fits) = (Vec::new(), Ok(()));
     let ((meta, summary, _), rest) = first_pass(bytes, |piece| {
         if fits.is_ok() {
-            fits = room.append(&mut state, piece);
+            fits = free_space.append(&mut state, piece);
         }
     })?;
     // The summary knows the whole need, so its error is preferred.
-    room.check_decoding(&summary, 0).and(fits)?;
+    free_space.check_decoding(&summary, 0).and(fits)?;
     rest.finish(|| Ok(bytes))?;
     Ok((meta, state, summary))
 }
@@ -177,24 +177,26 @@ fn looked_through(bytes: &[u8], room: &Room) -> Result<(Meta, Vec<u8>, Summary),
 pub(in crate::server) fn unpack(
     bytes: &[u8],
     cipher: Option<&VariableCipher>,
-    room: &Room,
+    free_space: &FreeSpace,
 ) -> Result<Unpacked, String> {
     let failed = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
-    let (meta, mut state, summary) = looked_through(bytes, room).map_err(|error| failed(&error))?;
+    let (meta, mut state, summary) = looked_through(bytes, free_space).map_err(|error| failed(&error))?;
     let (mut keys, mut newest_command) = (summary.required_keys().cloned().collect(), summary.newest_command);
     if let Some(cipher) = cipher.filter(|_| summary.has_readable_secrets()) {
-        room.check_decoding(&summary, bytes.len()).map_err(|error| failed(&error))?;
+        free_space.check_decoding(&summary, bytes.len()).map_err(|error| failed(&error))?;
         let mut read = snapshot::read(&state).map_err(|error| failed(&error))?;
         read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
         state.clear();
-        snapshot::write(&read).try_for_each(|chunk| room.append(&mut state, &chunk)).map_err(|error| failed(&error))?;
+        snapshot::write(&read)
+            .try_for_each(|chunk| free_space.append(&mut state, &chunk))
+            .map_err(|error| failed(&error))?;
         keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();
         newest_command = read.newest_command();
     }
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
     let (date, listed_keys) = (summary.date_unix_nanos(), summary.keys().to_vec());
-    let memory_bytes = room::decoding_bytes(summary.bytes, summary.row_count() as u64);
+    let memory_bytes = free_space::decoding_bytes(summary.bytes, summary.row_count() as u64);
     let (has_acls, tokens) = (summary.acl_bootstrap_index().0 > 0, summary.tokens);
     Ok(Unpacked { state, sha256, newest_command, memory_bytes, date, keys, listed_keys, tokens, has_acls, meta })
 }
@@ -245,7 +247,7 @@ impl Restores {
         caller: Key,
         leads: bool,
         options: Options,
-        room: Room,
+        free_space: FreeSpace,
     ) -> RestoreResult<()> {
         if self.current.is_some() {
             return Err((429, "another snapshot is being restored".to_owned()));
@@ -253,7 +255,7 @@ impl Restores {
         if !leads {
             return Err((500, NO_LEADER.to_owned()));
         }
-        self.current = Some(Restore { caller: Some(caller), options, phase: Phase::Receiving(Vec::new(), room) });
+        self.current = Some(Restore { caller: Some(caller), options, phase: Phase::Receiving(Vec::new(), free_space) });
         Ok(())
     }
 
@@ -276,12 +278,12 @@ impl Restores {
 
     /// Appends bytes to the archive, or aborts the upload if it grows too large.
     fn take(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
-        let Some(Restore { phase: Phase::Receiving(held, room), .. }) = self.of(caller) else { return };
+        let Some(Restore { phase: Phase::Receiving(held, free_space), .. }) = self.of(caller) else { return };
         if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
             let text = format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes");
             return self.give_up(caller, upload, 413, &text);
         }
-        if let Err(why) = room.append(held, bytes) {
+        if let Err(why) = free_space.append(held, bytes) {
             self.give_up(caller, upload, 413, &format!("{RESTORE_FAILED}{why}"));
         }
     }

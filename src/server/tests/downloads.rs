@@ -45,8 +45,8 @@ fn a_large_download_survives_pauses_but_not_a_stall() {
 fn with_large_state() -> Rig {
     let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
     let bytes = SharedBytes((0..1 << 18).flat_map(|_| rng.next_u64().to_le_bytes()).collect());
-    let sealed = Some(EncryptedItems { key_id: "key".into(), bytes });
-    let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
+    let encrypted = Some(EncryptedItems { key_id: "key".into(), bytes });
+    let op = VarOp { namespace: "default".into(), path: "large".into(), encrypted, ..VarOp::default() };
     rig.apply_and_notify(Command::VarApply(VarApply { ops: vec![op] }));
     rig
 }

@@ -28,7 +28,7 @@ impl Rig {
     }
 
     fn holds_key(&self, key_id: &str) -> bool {
-        let is_loaded = self.server.ctx.sealer.as_ref().unwrap().has(key_id);
+        let is_loaded = self.server.ctx.cipher.as_ref().unwrap().has(key_id);
         assert_eq!(is_loaded, self.keys.contains_key(key_id), "the loaded keys are not those on disk");
         is_loaded
     }
@@ -108,7 +108,7 @@ fn writes_and_locks_during_re_encryption_are_kept() {
     rig.agree();
     let state = rig.current_state.load_full();
     let var = |path| state.var("default", path).unwrap();
-    let items = |path| rig.sealer(&new).open("default", path, var(path).sealed.as_ref().unwrap()).unwrap();
+    let items = |path| rig.cipher(&new).open("default", path, var(path).encrypted.as_ref().unwrap()).unwrap();
     assert_eq!((items("locked"), items("written"), rig.others(&new)), (b"before".to_vec(), b"after".to_vec(), 0));
     assert!(var("locked").lock.is_some() && var("locked").modify_index == locked_at.0);
 }
@@ -170,9 +170,9 @@ fn a_removed_key_that_arrives_or_is_loaded_late_does_not_return() {
 #[test]
 fn a_write_that_lands_after_the_removal_of_its_key_stays_readable() {
     let (mut rig, old) = rotated();
-    let sealed = Some(rig.sealer(&old).seal("default", "late", 1, b"x").unwrap());
+    let encrypted = Some(rig.cipher(&old).encrypt("default", "late", 1, b"x").unwrap());
     rig.remove_key(&old);
-    let op = VarOp { namespace: "default".into(), path: "late".into(), sealed, ..VarOp::default() };
+    let op = VarOp { namespace: "default".into(), path: "late".into(), encrypted, ..VarOp::default() };
     rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
     rig.notify();
     assert!(rig.others(&rig.newest()) == 0 && !rig.holds_key(&old));

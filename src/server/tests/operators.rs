@@ -23,8 +23,8 @@ impl Rig {
     }
 
     pub(super) fn put(&mut self, path: &str, key_id: &str, plain: &[u8]) {
-        let sealed = Some(self.sealer(key_id).seal("default", path, 1, plain).unwrap());
-        let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
+        let encrypted = Some(self.cipher(key_id).encrypt("default", path, 1, plain).unwrap());
+        let op = VarOp { namespace: "default".into(), path: path.into(), encrypted, ..VarOp::default() };
         self.apply(Command::VarApply(VarApply { ops: vec![op] }));
     }
 
@@ -109,7 +109,7 @@ fn new_key_signs_and_encrypts_once_it_is_in_the_log() {
     let error = rig.answer::<KeyringRotateResponse>(waiting).unwrap_err();
     assert_eq!(error, "leadership lost while committing log");
     assert_eq!(rig.newest(), first, "what is not in the log is not in use");
-    assert_eq!(**rig.server.ctx.sealer.as_ref().unwrap().active_id(), *first);
+    assert_eq!(**rig.server.ctx.cipher.as_ref().unwrap().active_id(), *first);
     rig.log = Log::Applies;
     rig.disk = Ok(true);
     let conn = rig.rotate(false);
@@ -120,7 +120,7 @@ fn new_key_signs_and_encrypts_once_it_is_in_the_log() {
         ("active", "aes256-gcm", reply.meta.index)
     );
     assert_eq!(rig.newest(), key.key_id);
-    assert_eq!(**rig.server.ctx.sealer.as_ref().unwrap().active_id(), *key.key_id);
+    assert_eq!(**rig.server.ctx.cipher.as_ref().unwrap().active_id(), *key.key_id);
     assert_eq!(rig.server.ctx.signer.as_ref().unwrap().key_id(), key.key_id);
 }
 
@@ -168,11 +168,11 @@ fn all_variables_are_put_under_a_new_key_and_the_old_one_can_go() {
     assert_eq!(key.state, "rekeying");
     assert_eq!(rig.others(&key.key_id), 0);
     assert!(rig.lines.iter().any(|line| line == "all variables are encrypted with the newest key"), "{:?}", rig.lines);
-    let (state, sealer) = (rig.current_state.load_full(), rig.sealer(&key.key_id));
+    let (state, cipher) = (rig.current_state.load_full(), rig.cipher(&key.key_id));
     for var in state.vars_from("", "") {
         let was = before.var(&var.namespace, &var.path).unwrap();
         let open = |var: &crate::state::var::Var| {
-            sealer.open(&var.namespace, &var.path, var.sealed.as_ref().unwrap()).unwrap()
+            cipher.open(&var.namespace, &var.path, var.encrypted.as_ref().unwrap()).unwrap()
         };
         assert_eq!(open(var), open(was), "{}", var.path);
         assert_eq!((var.modify_index, var.modify_time), (was.modify_index, was.modify_time), "nobody sees a change");
@@ -206,13 +206,13 @@ fn a_key_is_deleted_even_if_the_recovery_key_has_not_left_it_yet() {
     let (old, key) = (rig.newest(), RecoveryKey([7; 32]));
     rig.rotate(true);
     let delete = |rig: &mut Rig, under: &str| {
-        let command = key.command(("cluster".into(), true), &rig.current_state.load(), &rig.sealer(under)).unwrap();
+        let command = key.command(("cluster".into(), true), &rig.current_state.load(), &rig.cipher(under)).unwrap();
         rig.apply(command);
         let conn = rig.call("Keyring.Delete", &KeyringDeleteRequest { key_id: under.to_owned(), write: write() });
         rig.answer::<KeyringRotateResponse>(conn).map(drop)
     };
     assert_eq!(delete(&mut rig, &old), Ok(()));
-    let (state, newest) = (rig.current_state.load_full(), rig.sealer(&rig.newest()));
+    let (state, newest) = (rig.current_state.load_full(), rig.cipher(&rig.newest()));
     assert_eq!(RecoveryKey::open(state.recovery().unwrap(), &newest).ok(), Some(key.clone()));
 
     // The recovery key cannot leave a key that is lost.
@@ -238,7 +238,7 @@ fn undecryptable_variables_do_not_block_reencryption() {
     let newest = rig.newest();
     assert_eq!(rig.others(&newest), 200);
     let state = rig.current_state.load_full();
-    assert_eq!(*state.var("default", "b/behind").unwrap().sealed.as_ref().unwrap().key_id, *newest);
+    assert_eq!(*state.var("default", "b/behind").unwrap().encrypted.as_ref().unwrap().key_id, *newest);
     let line = rig.lines.iter().find(|line| line.contains("not encrypted again")).unwrap();
     assert!(line.contains("count=200") && line.contains("key lost"), "{line}");
 }

@@ -63,7 +63,7 @@ fn a_restore_needs_the_keys_of_its_variables() {
     }
     rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
     assert_eq!(rig.restore(&archive, 1000).error_msg, "");
-    assert!(has(&rig, "theirs") && rig.server.ctx.sealer.as_ref().unwrap().has(FOREIGN_KEY));
+    assert!(has(&rig, "theirs") && rig.server.ctx.cipher.as_ref().unwrap().has(FOREIGN_KEY));
 }
 
 #[test]
@@ -72,10 +72,10 @@ fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
     assert!(force(&mut rig, &foreign_archive())[0].contains(FOREIGN_KEY));
     assert!(rig.lines.iter().any(|line| line.contains("cannot be read until") && line.contains(FOREIGN_KEY)));
     rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
-    let before = Arc::clone(rig.server.ctx.sealer.as_ref().unwrap());
+    let before = Arc::clone(rig.server.ctx.cipher.as_ref().unwrap());
     rig.server.at_peers(rig.now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
     rig.feed(Input::Timeout);
-    assert!(!before.has(FOREIGN_KEY) && rig.server.ctx.sealer.as_ref().unwrap().has(FOREIGN_KEY));
+    assert!(!before.has(FOREIGN_KEY) && rig.server.ctx.cipher.as_ref().unwrap().has(FOREIGN_KEY));
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn a_snapshot_that_is_dated_in_the_future_is_restored_a_warning() {
 #[test]
 fn a_restore_that_exceeds_the_memory_never_reaches_the_log() {
     let mut large = Rig::new();
-    let sealed = Some(EncryptedItems { key_id: "key".into(), bytes: SharedBytes(vec![0; 4 << 20].into()) });
-    let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
+    let encrypted = Some(EncryptedItems { key_id: "key".into(), bytes: SharedBytes(vec![0; 4 << 20].into()) });
+    let op = VarOp { namespace: "default".into(), path: "large".into(), encrypted, ..VarOp::default() };
     large.apply_and_notify(Command::VarApply(VarApply { ops: vec![op] }));
     // The first is too large once it is unpacked, the second already as an upload.
     for (archive, code) in [(large.save(), 500), (vec![0; (7 << 19) + 1], 413)] {

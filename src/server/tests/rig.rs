@@ -331,10 +331,10 @@ impl Rig {
             }
         };
         let signer = Signer::new(&id, &pkcs8(&self.keys[&id])).unwrap();
-        vec![Input::Keys { signer: Arc::new(signer), sealer: Arc::new(self.sealer(&id)) }]
+        vec![Input::Keys { signer: Arc::new(signer), cipher: Arc::new(self.cipher(&id)) }]
     }
 
-    pub(in crate::server) fn sealer(&self, active: &str) -> VariableCipher {
+    pub(in crate::server) fn cipher(&self, active: &str) -> VariableCipher {
         let keys = self.keys.iter().map(|(id, seed)| EncryptionKey::derive(id, seed).unwrap());
         VariableCipher::new(keys.collect(), active).unwrap()
     }

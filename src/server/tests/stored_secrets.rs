@@ -142,7 +142,7 @@ fn without_keys(rig: &Rig) -> Rig {
     let mut keyless = Rig::with(rig.server.settings.clone(), snapshot::read(&saved(rig)).unwrap(), Default::default());
     // The rig derives a key from its ID, so a new key needs another one.
     keyless.keys = [("00000000-0000-4000-8000-0000000000ff".to_owned(), [9; 32])].into();
-    keyless.server.ctx.sealer = Some(keyless.sealer("00000000-0000-4000-8000-0000000000ff").into());
+    keyless.server.ctx.cipher = Some(keyless.cipher("00000000-0000-4000-8000-0000000000ff").into());
     keyless
 }
 
@@ -201,8 +201,8 @@ fn a_write_with_a_secret_waits_for_the_conversion() {
 #[test]
 fn secrets_are_encrypted_although_a_variable_cannot_be() {
     let (mut rig, _, old) = unconverted();
-    let sealed = Some(EncryptedItems { key_id: "lost".into(), ..EncryptedItems::default() });
-    let ops = vec![VarOp { namespace: "default".into(), path: "lost".into(), sealed, ..VarOp::default() }];
+    let encrypted = Some(EncryptedItems { key_id: "lost".into(), ..EncryptedItems::default() });
+    let ops = vec![VarOp { namespace: "default".into(), path: "lost".into(), encrypted, ..VarOp::default() }];
     rig.apply(Command::VarApply(VarApply { ops }));
     rig.lead(3);
     rig.wait(std::time::Duration::from_secs(1));

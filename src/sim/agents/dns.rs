@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::server::io::Input;
 use crate::sim::context::SimContext;
+use crate::sim::host::machine::HostNumber;
 use crate::sim::host::process::Process;
-use crate::sim::host::site::HostNumber;
 use crate::sim::mutants::fault::Mutant;
 
 use super::SERVICES;
@@ -27,10 +27,10 @@ const NXDOMAIN: u8 = 3;
 pub(in crate::sim) struct Lookup {
     pub(in crate::sim) host: HostNumber,
     /// Number of the process that was asked.
-    pub(in crate::sim) life: usize,
+    pub(in crate::sim) incarnation: usize,
     pub(in crate::sim) service: &'static str,
     pub(in crate::sim) tag: Option<&'static str>,
-    pub(in crate::sim) asked_at: Instant,
+    pub(in crate::sim) requested_at: Instant,
     /// The highest API index that a server is known to have had by then.
     pub(in crate::sim) newest_index: u64,
     /// `None` after SERVFAIL, and without a response.
@@ -83,12 +83,12 @@ impl Process {
     pub(super) fn ask_dns(&mut self, cx: &mut SimContext, newest_index: u64) {
         // One service is asked for seldom, so that the agent's last result of it grows old.
         let rank = [0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 2][cx.rng.below(12) as usize];
-        let (host, life) = (self.site, self.life);
+        let (host, incarnation) = (self.host, self.incarnation);
         let (service, tag) = (SERVICES[(host + rank) % SERVICES.len()], cx.rng.chance(1, 5).then_some("registered"));
         let lookups = &mut cx.history.machines.lookups;
         let Ok(id) = u16::try_from(lookups.len()) else { return };
         let newest_index = lookups.last().map_or(0, |last| last.newest_index).max(newest_index);
-        let lookup = Lookup { host, life, service, tag, asked_at: cx.now, newest_index, answer: None };
+        let lookup = Lookup { host, incarnation, service, tag, requested_at: cx.now, newest_index, answer: None };
         let message = [&id.to_be_bytes()[..], &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0], &lookup.question()].concat();
         lookups.push(lookup);
         self.feed(
@@ -101,12 +101,17 @@ impl Process {
     pub(in crate::sim) fn on_dns_response(&self, cx: &mut SimContext, message: &[u8]) {
         cx.trace.bytes(message);
         let id = message.first_chunk().map_or(usize::MAX, |id| u16::from_be_bytes(*id).into());
-        let lookup = cx.history.machines.lookups.get(id).filter(|one| one.life == self.life && one.answer.is_none());
+        let lookup = cx
+            .history
+            .machines
+            .lookups
+            .get(id)
+            .filter(|one| one.incarnation == self.incarnation && one.answer.is_none());
         let instances = match lookup.and_then(|lookup| lookup.decode(message)) {
             Some((SERVFAIL, _)) => return cx.inject("DNS failures"),
             Some((NOERROR, instances)) if !instances.is_empty() => instances,
             Some((NXDOMAIN, instances)) if instances.is_empty() => instances,
-            _ => return cx.wrong(format!("server {} sends a wrong DNS response: {message:02x?}", self.site)),
+            _ => return cx.wrong(format!("server {} sends a wrong DNS response: {message:02x?}", self.host)),
         };
         cx.inject("DNS answers");
         let answer = Answer { at: cx.now, order: cx.nonce(), instances: mutated(cx, id, instances) };
@@ -131,7 +136,8 @@ fn mutated(cx: &mut SimContext, id: usize, mut instances: BTreeSet<SocketAddr>) 
     let Some((lookup, before)) = cx.history.machines.lookups.get(..=id).and_then(<[_]>::split_last) else {
         return instances;
     };
-    let is_same = |one: &&Lookup| (one.life, one.service, one.tag) == (lookup.life, lookup.service, lookup.tag);
+    let is_same =
+        |one: &&Lookup| (one.incarnation, one.service, one.tag) == (lookup.incarnation, lookup.service, lookup.tag);
     let earlier = before.iter().rev().filter(is_same).filter_map(|one| one.answer.as_ref()).nth(age);
     earlier.map_or(instances, |answer| answer.instances.clone())
 }

@@ -88,9 +88,9 @@ pub(in crate::sim) fn plan(cx: &mut SimContext) {
 impl World {
     /// Applies a fault to the machine with this number.
     pub(in crate::sim) fn machine_fault(&mut self, machine: usize, fault: MachineFault) {
-        let Some(host) = self.ground.history.machines.all.get(machine).map(|machine| machine.host) else { return };
-        self.ground.note(&format!("machine {machine} (server {host}): {fault:?}"));
-        let (coin, nonce) = (self.ground.rng.chance(1, 2), self.ground.nonce());
+        let Some(host) = self.cx.history.machines.all.get(machine).map(|machine| machine.host) else { return };
+        self.cx.note(&format!("machine {machine} (server {host}): {fault:?}"));
+        let (coin, nonce) = (self.cx.rng.chance(1, 2), self.cx.nonce());
         match fault {
             MachineFault::ToggleProgram(program) => self.change(machine, "programs that die or return", |condition| {
                 let program = &mut condition.programs[program];
@@ -101,13 +101,13 @@ impl World {
                     program if coin && program.is_configured => program.tags = vec![format!("tag-{nonce}")],
                     program => program.is_configured ^= true,
                 });
-                if let Some(life) = self.ground.site(host).life {
-                    self.ground.after(Duration::ZERO, Event::Process(life, ProcessEvent::ReloadAgent));
+                if let Some(incarnation) = self.cx.host(host).incarnation {
+                    self.cx.after(Duration::ZERO, Event::Process(incarnation, ProcessEvent::ReloadAgent));
                 }
             }
             MachineFault::Restart => {
                 self.change(machine, "restarts of agents", |_| {});
-                if !coin && self.ground.rng.chance(1, 2) {
+                if !coin && self.cx.rng.chance(1, 2) {
                     self.feed(host, Input::Node(NodeInput::Replaced));
                 }
                 self.nemesis(host, if coin { Nemesis::Kill } else { Nemesis::Terminate });
@@ -117,63 +117,58 @@ impl World {
                     condition.boots += u64::from(is_on && !condition.is_on);
                     condition.is_on = is_on;
                 });
-                if let Some(machine) = self.ground.history.machines.on_host_mut(host).filter(|_| !is_on) {
-                    machine.registrants.iter_mut().for_each(|one| one.power_off(self.ground.now));
+                if let Some(machine) = self.cx.history.machines.on_host_mut(host).filter(|_| !is_on) {
+                    machine.registrants.iter_mut().for_each(|one| one.power_off(self.cx.now));
                 }
                 self.power(host, is_on);
             }
             MachineFault::CutOff(is_cut_off) => {
                 self.change(machine, "machines cut off or back", |condition| condition.is_cut_off = is_cut_off);
                 match is_cut_off {
-                    true => self.ground.part("partitions", &[host]),
-                    false => self.ground.mend(|from, to| [from, to].contains(&Party::Site(host))),
+                    true => self.cx.part("partitions", &[host]),
+                    false => self.cx.mend(|from, to| [from, to].contains(&Party::Host(host))),
                 }
             }
             MachineFault::CutFrom(server, is_cut) => {
-                self.ground.inject("machines cut from one server or back");
-                self.ground.record_fault(DETOUR);
-                let (one, other) = (Party::Site(host), Party::Site(server));
+                self.cx.inject("machines cut from one server or back");
+                self.cx.record_fault(DETOUR);
+                let (one, other) = (Party::Host(host), Party::Host(server));
                 for path in [(one, other), (other, one)] {
                     match is_cut {
-                        true => self.ground.network.cut(path.0, path.1),
-                        false => self.ground.mend(|from, to| (from, to) == path),
+                        true => self.cx.network.cut(path.0, path.1),
+                        false => self.cx.mend(|from, to| (from, to) == path),
                     }
                 }
             }
             MachineFault::MuteConnections => {
-                self.ground.inject("machines whose connections fall silent");
-                self.ground.record_fault(DETOUR);
-                for id in self.ground.network.ids() {
-                    if self
-                        .ground
-                        .network
-                        .links
-                        .get(&id)
-                        .is_some_and(|link| link.place(Side::Client) == Party::Site(host))
+                self.cx.inject("machines whose connections fall silent");
+                self.cx.record_fault(DETOUR);
+                for id in self.cx.network.ids() {
+                    if self.cx.network.links.get(&id).is_some_and(|link| link.place(Side::Client) == Party::Host(host))
                     {
                         // Later segments queue up behind one that is held.
-                        self.ground.hold(id, Side::Client, HeldSegment::Reset);
-                        self.ground.hold(id, Side::Server, HeldSegment::Reset);
+                        self.cx.hold(id, Side::Client, HeldSegment::Reset);
+                        self.cx.hold(id, Side::Server, HeldSegment::Reset);
                     }
                 }
             }
             MachineFault::PowerServers(is_on) => {
-                self.ground.inject("all servers powered on or off");
-                self.ground.record_fault(if is_on { Duration::ZERO } else { LONGEST });
-                (0..self.ground.options.servers).for_each(|server| self.power(server, is_on));
+                self.cx.inject("all servers powered on or off");
+                self.cx.record_fault(if is_on { Duration::ZERO } else { LONGEST });
+                (0..self.cx.options.servers).for_each(|server| self.power(server, is_on));
             }
         }
     }
 
     fn change(&mut self, machine: usize, kind: &'static str, change: impl FnOnce(&mut Condition)) {
-        self.ground.inject(kind);
-        if let Some(machine) = self.ground.history.machines.all.get_mut(machine) {
-            change(machine.change(self.ground.now));
+        self.cx.inject(kind);
+        if let Some(machine) = self.cx.history.machines.all.get_mut(machine) {
+            change(machine.change(self.cx.now));
         }
     }
 
     fn power(&mut self, host: usize, is_on: bool) {
-        self.ground.site(host).gone = !is_on;
+        self.cx.host(host).gone = !is_on;
         self.nemesis(host, if is_on { Nemesis::Start } else { Nemesis::Kill });
     }
 }

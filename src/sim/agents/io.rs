@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::base::service::Probe;
 use crate::server::io::{ClusterFile, Input, NodeInput, NodeOutput, Reload, Settings};
 use crate::sim::context::{Event, ProcessEvent, SimContext};
+use crate::sim::host::machine::HostNumber;
 use crate::sim::host::process::Process;
-use crate::sim::host::site::HostNumber;
 use crate::sim::mutants::fault::Mutant;
 
 use super::registrants::{CheckKind, Mode};
@@ -62,12 +62,12 @@ impl SimContext {
 impl Process {
     /// Performs an output of the agent.
     pub(in crate::sim) fn serve_agent(&mut self, cx: &mut SimContext, output: NodeOutput) {
-        let Some(address) = cx.history.machines.on_host(self.site).map(|machine| machine.address()) else {
-            return cx.wrong(format!("server {} has no agent, but asks for {output:?}", self.site));
+        let Some(address) = cx.history.machines.on_host(self.host).map(|machine| machine.address()) else {
+            return cx.wrong(format!("server {} has no agent, but asks for {output:?}", self.host));
         };
         let (wait, input) = match output {
             NodeOutput::Probe { ticket, probe, timeout } => {
-                let (wait, result) = cx.probe(self.site, &probe, timeout);
+                let (wait, result) = cx.probe(self.host, &probe, timeout);
                 (wait, NodeInput::Probed { ticket, result })
             }
             NodeOutput::CancelProbe(_) => return,
@@ -76,13 +76,13 @@ impl Process {
             }
             NodeOutput::SaveRegistrations(_, all) => {
                 let is_lost = cx.fault(Mutant::ServiceLoseRegistrations, 100);
-                if let Some(machine) = cx.history.machines.on_host_mut(self.site).filter(|_| !is_lost) {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.host).filter(|_| !is_lost) {
                     machine.stored.0.services = all.0.services;
                 }
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
             }
             NodeOutput::AmendRegistrations(amendment) => {
-                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.host) {
                     amendment.apply(&mut machine.stored);
                 }
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
@@ -91,13 +91,13 @@ impl Process {
                 return cx.wrong(format!("no program registers a host name, but an agent asks for {output:?}"));
             }
             NodeOutput::SaveRenewals(times) => {
-                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.host) {
                     machine.renewals = times;
                 }
                 return;
             }
             NodeOutput::SavePermissions(permissions) => {
-                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.host) {
                     machine.stored.0.permissions = Some(permissions);
                 }
                 return;
@@ -105,13 +105,13 @@ impl Process {
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),
         };
-        cx.after(wait, Event::Process(self.life, ProcessEvent::Node(input)));
+        cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Node(input)));
     }
 
     /// Passes the machine's current configuration to the relay, as SIGHUP does.
     pub(in crate::sim) fn reload_agent(&mut self, cx: &mut SimContext) {
-        let settings = cx.options.settings(self.site, self.life, ClusterFile::default());
-        let settings = cx.with_agent(self.site, settings);
+        let settings = cx.options.settings(self.host, self.incarnation, ClusterFile::default());
+        let settings = cx.with_agent(self.host, settings);
         let reload = Reload {
             rpc_security: settings.rpc_security,
             http_security: settings.http_security,

@@ -22,7 +22,7 @@ use self::dns::Lookup;
 use self::registrants::Registrant;
 use super::context::{FleetNode, SimContext};
 use super::history::NodeNumber;
-use super::host::site::HostNumber;
+use super::host::machine::HostNumber;
 use super::options::Options;
 use super::scenarios::Scenario;
 

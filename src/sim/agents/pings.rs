@@ -10,8 +10,8 @@ use super::UNLIST_AFTER;
 impl Process {
     /// Records the last ping of this process's agent that a leader has accepted.
     pub(in crate::sim) fn note_ping(&self, cx: &mut SimContext) {
-        let Some(at) = self.server.accepted_ping().map(|at| cx.when(self.site, at)) else { return };
-        for machine in cx.history.machines.all.iter_mut().filter(|machine| machine.host == self.site) {
+        let Some(at) = self.server.accepted_ping().map(|at| cx.when(self.host, at)) else { return };
+        for machine in cx.history.machines.all.iter_mut().filter(|machine| machine.host == self.host) {
             machine.heard_at = Some(at);
         }
     }

@@ -1,7 +1,7 @@
 //! Schedules the programs that use an agent from its own machine.
 
 use crate::sim::context::{Event, SimContext};
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 use crate::sim::world::World;
 
 use super::{dns, registrants};
@@ -29,11 +29,11 @@ pub(in crate::sim) fn plan(cx: &mut SimContext) {
 impl World {
     /// Lets a program act, and schedules its next turn.
     pub(in crate::sim) fn take_turn(&mut self, host: HostNumber, program: LocalProgram) {
-        if self.ground.now >= self.ground.history.machines.off_at {
+        if self.cx.now >= self.cx.history.machines.off_at {
             return;
         }
-        let processes = (0..self.ground.sites.len()).filter_map(|host| self.process(host));
-        let newest_index = processes.map(|process| process.published_root().api_index().0).max().unwrap_or(0);
+        let processes = (0..self.cx.hosts.len()).filter_map(|host| self.process(host));
+        let newest_index = processes.map(|process| process.published_state().api_index().0).max().unwrap_or(0);
         let (cx, agent) = self.with_process(host);
         let wait = match program {
             LocalProgram::Registrant(number) => {

@@ -6,7 +6,7 @@ use crate::base::time::Instant;
 use crate::sim::clients::variables::VarReply;
 use crate::sim::context::EPOCH_UNIX_NANOS;
 use crate::sim::history::{History, Operation, Outcome, Reply, Request};
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 
 use super::Case;
 
@@ -16,7 +16,7 @@ const TOLERANCE: i64 = 1_100_000_000;
 pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let history = case.history;
     let dates: BTreeMap<u64, i64> = case.steps.iter().map(|step| (step.index, step.date)).collect();
-    for operation in history.operations.iter().filter(|one| matches!(one.asked, Request::Var(_))) {
+    for operation in history.operations.iter().filter(|one| matches!(one.request, Request::Var(_))) {
         let Outcome::Done(Reply::Var(VarReply::Written { index, .. })) = operation.outcome else { continue };
         let Some(date) = dates.get(&index) else { continue };
         let wall = |at: Instant| EPOCH_UNIX_NANOS + i64::try_from(at.as_nanos()).unwrap_or(0);
@@ -25,8 +25,11 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
             .reigns
             .iter()
             .filter(|reign| reign.from <= operation.returned && reign.to.is_none_or(|end| end >= operation.invoked));
-        let leaders = led.filter_map(|reign| history.lives.get(reign.life));
-        if !leaders.flat_map(|life| offsets(history, life.site, operation)).any(|by| right.contains(&(date - by))) {
+        let leaders = led.filter_map(|reign| history.incarnations.get(reign.incarnation));
+        if !leaders
+            .flat_map(|incarnation| offsets(history, incarnation.host, operation))
+            .any(|by| right.contains(&(date - by)))
+        {
             let off = (date - wall(operation.invoked)) / 1_000_000;
             violations.push(format!("dated {off} ms from its time, which no leader's clock showed: {operation:?}"));
         }

@@ -28,7 +28,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
         let indexes: Vec<u64> = steps.iter().map(|step| step.index).collect();
         violations.push(format!("the write with the nonce {nonce} was applied at {indexes:?}"));
     }
-    for operation in case.history.operations.iter().filter(|operation| operation.asked.writes()) {
+    for operation in case.history.operations.iter().filter(|operation| operation.request.writes()) {
         match &operation.outcome {
             Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) if *index > 0 => {
                 let there = by_index.get(index).is_some_and(|step| is_of(case, operation, step));
@@ -37,7 +37,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
                 }
             }
             Outcome::Refused(text) if !is_unsure(text) && !text.starts_with(UNSURE) => {
-                let steps = operation.asked.nonce().and_then(|nonce| by_nonce.get(&nonce));
+                let steps = operation.request.nonce().and_then(|nonce| by_nonce.get(&nonce));
                 if steps.is_some_and(|steps| steps.iter().any(|step| did_something(step))) {
                     violations.push(format!("a refused write happened: {operation:?}"));
                 }
@@ -53,12 +53,12 @@ fn did_something(step: &Step) -> bool {
 
 /// Returns whether a log entry is the one that an operation wrote.
 fn is_of(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
-    let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
+    let id = operation.request.node().and_then(|node| case.history.nodes.get(node));
     let Some(id) = id else { return false };
-    let same_nonce = nonce_of(&step.command) == operation.asked.nonce();
+    let same_nonce = nonce_of(&step.command) == operation.request.nonce();
     same_nonce
         && did_something(step)
-        && match (&operation.asked, &step.command) {
+        && match (&operation.request, &step.command) {
             (Request::Register { .. }, Command::NodeRegister { .. })
             | (Request::Emit { .. }, Command::NodeEmitEvents { .. }) => true,
             (Request::Status { status, .. }, Command::NodeUpdateStatus { node_id, status: written, .. }) => {

@@ -21,9 +21,9 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     }
     for subscription in &case.history.subscriptions {
         if let Err(what) = check_one(case, &logged, subscription) {
-            let Subscription { client, life, node, from, ended, .. } = subscription;
+            let Subscription { client, incarnation, node, from, ended, .. } = subscription;
             let topic = if subscription.of_services { "services".to_owned() } else { format!("node {node:?}") };
-            violations.push(format!("client {client} life {life} {topic} from {from} ended {ended:?}: {what}"));
+            violations.push(format!("client {client} life {incarnation} {topic} from {from} ended {ended:?}: {what}"));
         }
     }
 }
@@ -88,7 +88,9 @@ fn check_delays(
 ) -> Result<(), String> {
     let Subscription { client, from, begun: Some(begun), documents, ended, .. } = subscription else { return Ok(()) };
     for index in indexes {
-        let Some(committed) = case.history.lives.iter().filter_map(|life| life.applied.get(&index)).min() else {
+        let Some(committed) =
+            case.history.incarnations.iter().filter_map(|incarnation| incarnation.applied.get(&index)).min()
+        else {
             continue;
         };
         let is_due = if *from == 0 { committed > begun } else { index >= from.unsigned_abs() };
@@ -108,7 +110,7 @@ fn check_end<'a>(
     upto: Option<u64>,
     wanted: &dyn Fn(u64) -> Vec<&'a (String, String, u64)>,
 ) -> Result<(), String> {
-    let Some(life) = case.history.lives.get(subscription.life) else { return Ok(()) };
+    let Some(incarnation) = case.history.incarnations.get(subscription.incarnation) else { return Ok(()) };
     if case.history.is_cluster && !case.history.is_calm(subscription.opened, subscription.ended.unwrap_or(case.end)) {
         return Ok(());
     }
@@ -119,7 +121,7 @@ fn check_end<'a>(
     let (Some(begun), Some(ended), true) = (subscription.begun, subscription.ended, subscription.whole) else {
         return Ok(());
     };
-    for (index, at) in &life.applied {
+    for (index, at) in &incarnation.applied {
         let due = upto.map_or(*at > begun, |upto| *index > upto);
         if due && *at + SLACK < ended && !wanted(*index).is_empty() {
             return Err(format!("the events of {index} never came"));

@@ -17,7 +17,7 @@ const GAP: Duration = Duration::from_secs(3);
 /// Returns whether an operation is a write, or `None` if its outcome says nothing about the server's health. Stale
 /// reads succeed without a leader, and calls to nodes or about members fail for reasons of their own.
 fn is_write(operation: &Operation) -> Option<bool> {
-    match &operation.asked {
+    match &operation.request {
         _ if operation.client == SERVER => None,
         Request::Ping | Request::CallNode { .. } | Request::Transfer { .. } | Request::Remove { .. } => None,
         Request::Var(VarRequest::Glance { .. }) | Request::Key(_) | Request::Login(_) => None,
@@ -40,24 +40,29 @@ fn is_failure(outcome: &Outcome) -> bool {
 
 /// Returns the process that answered an operation. Operations at a relay carry no process number.
 fn process_of(history: &History, operation: &Operation) -> Option<usize> {
-    let runs = |life: &ProcessRecord| {
-        life.started <= operation.returned && life.ended.is_none_or(|end| operation.returned <= end)
+    let runs = |incarnation: &ProcessRecord| {
+        incarnation.started <= operation.returned && incarnation.ended.is_none_or(|end| operation.returned <= end)
     };
-    match history.lives.get(operation.life) {
-        Some(life) => runs(life).then_some(operation.life),
+    match history.incarnations.get(operation.incarnation) {
+        Some(incarnation) => runs(incarnation).then_some(operation.incarnation),
         None => {
             let agent = history.agent_clients.get(&operation.client);
-            let is_called = |life: &ProcessRecord| agent.map_or(life.is_relay, |host| life.site == *host);
-            history.lives.iter().position(|life| is_called(life) && runs(life))
+            let is_called =
+                |incarnation: &ProcessRecord| agent.map_or(incarnation.is_relay, |host| incarnation.host == *host);
+            history.incarnations.iter().position(|incarnation| is_called(incarnation) && runs(incarnation))
         }
     }
 }
 
 /// Returns the time since which a process had been running and reporting no condition at `at`.
-fn green_since(history: &History, life: &ProcessRecord, at: Instant) -> Instant {
-    let unwell = life.unwell.iter().map(|(from, to)| (*from, to.unwrap_or(at)));
-    let pauses = history.pauses.iter().filter(|(host, ..)| *host == life.site).map(|(_, from, to)| (*from, *to));
-    unwell.chain(pauses).filter(|(from, _)| *from <= at).map(|(_, to)| to.min(at)).fold(life.started, Instant::max)
+fn green_since(history: &History, incarnation: &ProcessRecord, at: Instant) -> Instant {
+    let unwell = incarnation.unwell.iter().map(|(from, to)| (*from, to.unwrap_or(at)));
+    let pauses = history.pauses.iter().filter(|(host, ..)| *host == incarnation.host).map(|(_, from, to)| (*from, *to));
+    unwell
+        .chain(pauses)
+        .filter(|(from, _)| *from <= at)
+        .map(|(_, to)| to.min(at))
+        .fold(incarnation.started, Instant::max)
 }
 
 /// The calls of one kind at one process.
@@ -82,17 +87,17 @@ pub(super) fn check(history: &History, violations: &mut Vec<String>) {
             continue;
         }
         // A call that asks to wait was not failing while it waited.
-        let from = (operation.invoked + operation.asked.wait()).min(at).max(calls.succeeded_at);
+        let from = (operation.invoked + operation.request.wait()).min(at).max(calls.succeeded_at);
         let Some((since, _)) = calls.outage.filter(|(_, latest)| from.since(*latest) <= GAP) else {
             // A single call proves nothing: its own connection may have been cut.
             calls.outage = Some((from, at));
             continue;
         };
         calls.outage = Some((since, at));
-        let Some(life) = history.lives.get(process) else { continue };
-        let since = since.max(green_since(history, life, at));
+        let Some(incarnation) = history.incarnations.get(process) else { continue };
+        let since = since.max(green_since(history, incarnation, at));
         if at.since(since) >= LIMIT {
-            let (host, outcome) = (life.site, &operation.outcome);
+            let (host, outcome) = (incarnation.host, &operation.outcome);
             violations.push(format!(
                 "server {host} reports no condition while calls fail from {since:?} to {at:?}: {outcome:?}"
             ));
@@ -114,7 +119,7 @@ mod tests {
     fn objects(starts: &[u64], text: &str, success: Option<u64>, unwell: &[(u64, u64)]) -> bool {
         let unwell = unwell.iter().map(|(from, to)| (at(*from), Some(at(*to)))).collect();
         let mut history =
-            History { lives: vec![ProcessRecord { unwell, ..ProcessRecord::default() }], ..History::default() };
+            History { incarnations: vec![ProcessRecord { unwell, ..ProcessRecord::default() }], ..History::default() };
         let failures = starts.iter().map(|start| (*start, start + 5, Outcome::Refused(text.to_owned())));
         for (from, to, outcome) in failures.chain(success.map(|time| (time, time, Outcome::Done(Reply::Fine)))) {
             let operation = history.ask(0, 0, at(from), Request::Deregister { node: 0 });

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::id::{Index, Term};
-use crate::sim::clients::variables::{PATHS, sealed_nonce};
+use crate::sim::clients::variables::{PATHS, encrypted_nonce};
 use crate::sim::oracle::{Oracle, Step};
 use crate::state::State;
 use crate::state::var::history::{Content, Past};
@@ -38,7 +38,7 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
         match (&step.restored, &step.command) {
             (Some(_), Command::RestoreOwn { .. }) => {
                 for (path, versions) in &mut model {
-                    let [old, new] = [&before, &after].map(|state| sealed_nonce(path, items_of(state, path)));
+                    let [old, new] = [&before, &after].map(|state| encrypted_nonce(path, items_of(state, path)));
                     versions.extend((old != new).then_some((step.index, step.date, new)));
                 }
             }
@@ -126,12 +126,12 @@ fn misremembered(now: &State, then: &State) -> Option<String> {
         let claimed = match now.var_at(namespace, path, index) {
             Past::Lost => return false,
             // Only the record of its author shows that a variable which a lock had created got items.
-            Past::AsNow if then.var(namespace, path).is_some_and(|var| var.sealed.is_none()) => return false,
+            Past::AsNow if then.var(namespace, path).is_some_and(|var| var.encrypted.is_none()) => return false,
             Past::AsNow => items_of(now, path),
             Past::Absent => None,
             Past::Items(items) => Some(items),
         };
-        sealed_nonce(path, claimed) != sealed_nonce(path, items_of(then, path))
+        encrypted_nonce(path, claimed) != encrypted_nonce(path, items_of(then, path))
     })?;
     Some(format!("the history at {} misremembers what {wrong} was at {index}", now.api_index()))
 }
@@ -170,27 +170,27 @@ fn evict(model: &mut Model, state: &State, bytes_max: usize) {
 }
 
 fn items_of<'a>(state: &'a State, path: &str) -> Option<&'a EncryptedItems> {
-    state.vars_from("", "").find(|var| *var.path == *path)?.sealed.as_ref()
+    state.vars_from("", "").find(|var| *var.path == *path)?.encrypted.as_ref()
 }
 
 /// Appends the version that a successful write makes, after the one that it replaces if that is not known yet.
 fn append(model: &mut Model, op: &VarOp, step: &Step, before: &State) {
     let old = before.var(&op.namespace, &op.path);
-    let old_with_items = old.filter(|var| var.sealed.is_some());
+    let old_with_items = old.filter(|var| var.encrypted.is_some());
     let items = match op.kind {
         VarOpKind::LockRelease => return,
         VarOpKind::LockAcquire if op.keep_items && old.is_some() => return,
         VarOpKind::Delete | VarOpKind::DeleteCas => None,
-        VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => op.sealed.as_ref(),
+        VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => op.encrypted.as_ref(),
     };
     if items.is_none() && old_with_items.is_none() {
         return;
     }
     let versions = model.entry(op.path.to_string()).or_default();
     if let Some(old) = old_with_items.filter(|_| versions.is_empty()) {
-        versions.push((old.modify_index, old.modify_time, sealed_nonce(&op.path, old.sealed.as_ref())));
+        versions.push((old.modify_index, old.modify_time, encrypted_nonce(&op.path, old.encrypted.as_ref())));
     }
-    versions.push((step.index, step.date, sealed_nonce(&op.path, items)));
+    versions.push((step.index, step.date, encrypted_nonce(&op.path, items)));
 }
 
 /// Drops the versions that were replaced by the date `expired`, and then a last one without items that is as old.
@@ -204,9 +204,9 @@ fn kept_in(state: &State) -> Model {
     let rows = state.histories_from("", "").map(|row| {
         let (namespace, path) = row.name();
         let versions = row.versions.iter().map(|version| {
-            let current = state.var(namespace, path).and_then(|var| var.sealed.as_ref());
+            let current = state.var(namespace, path).and_then(|var| var.encrypted.as_ref());
             let items = if version.content == Content::Current { current } else { version.stored_items() };
-            (version.number, version.date, sealed_nonce(path, items))
+            (version.number, version.date, encrypted_nonce(path, items))
         });
         (path.to_owned(), versions.collect())
     });

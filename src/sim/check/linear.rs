@@ -41,25 +41,25 @@ struct Span<'a> {
 }
 
 fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>> {
-    let touches = |operation: &Operation| match &operation.asked {
+    let touches = |operation: &Operation| match &operation.request {
         Request::List { prefix, .. } => id.starts_with(prefix.as_str()),
         Request::CallNode { .. } | Request::Ping | Request::Var(_) | Request::Stamped(_) | Request::Session(_) => false,
         request => request.node() == Some(node),
     };
     let gone: Vec<(Instant, Instant)> = all
         .iter()
-        .filter(|one| touches(one) && matches!(one.asked, Request::Deregister { .. } | Request::Restore { .. }))
+        .filter(|one| touches(one) && matches!(one.request, Request::Deregister { .. } | Request::Restore { .. }))
         .filter(|one| !matches!(one.outcome, Outcome::Refused(_)))
         .map(|one| (one.invoked, if matches!(one.outcome, Outcome::Done(_)) { one.returned } else { NEVER }))
         .collect();
     let mut spans = Vec::new();
     for operation in all.iter().filter(|operation| touches(operation)) {
-        let (writes, reads) = (operation.asked.writes(), !operation.asked.writes());
+        let (writes, reads) = (operation.request.writes(), !operation.request.writes());
         // A write that races with the node's deregistration may have been applied despite "node not found".
         let races = gone.iter().any(|(from, to)| *from <= operation.returned && operation.invoked <= *to);
         let unsure = match &operation.outcome {
             Outcome::Done(_) => false,
-            Outcome::Refused(text) if text == "node not found" => races && writes && operation.asked.node().is_some(),
+            Outcome::Refused(text) if text == "node not found" => races && writes && operation.request.node().is_some(),
             Outcome::Refused(text) => is_unsure(text),
             Outcome::Unknown | Outcome::Pending | Outcome::TimedOut => true,
         };
@@ -172,7 +172,9 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
             }
             // Of lost operations that would do the same, the first asked is tried; one that does nothing never is.
             let tried = |(other, earlier): &(usize, &Span<'_>)| {
-                earlier.optional && !placed.has(*other) && same_effect(&earlier.operation.asked, &span.operation.asked)
+                earlier.optional
+                    && !placed.has(*other)
+                    && same_effect(&earlier.operation.request, &span.operation.request)
             };
             if span.optional
                 && (after == placed.node || spans.iter().enumerate().take(at).skip(placed.first).any(|one| tried(&one)))
@@ -216,7 +218,11 @@ fn describe(spans: &[Span<'_>], placed: &Placed, node: NodeNumber) -> String {
         .map(|span| {
             format!(
                 "{} {:?} {:?} t={}..{}",
-                span.operation.client, span.operation.asked, span.operation.outcome, span.operation.invoked, span.until
+                span.operation.client,
+                span.operation.request,
+                span.operation.outcome,
+                span.operation.invoked,
+                span.until
             )
         })
         .collect();
@@ -231,7 +237,7 @@ mod tests {
 
     fn op(request: Request, times: (u64, u64), outcome: Outcome) -> Operation {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
-        Operation { client: 0, life: 0, asked: request, invoked: at(times.0), returned: at(times.1), outcome }
+        Operation { client: 0, incarnation: 0, request, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
     fn register(times: (u64, u64), index: u64) -> Operation {

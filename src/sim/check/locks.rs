@@ -26,7 +26,7 @@ struct Held<'a> {
 
 /// Returns the write, index, success and fence of an answered single write.
 pub(super) fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u64)> {
-    match (&operation.asked, &operation.outcome) {
+    match (&operation.request, &operation.outcome) {
         (Request::Var(VarRequest::Apply(write)), Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }))) => {
             Some((write, *index, *ok, *fence))
         }
@@ -57,7 +57,7 @@ fn holds<'a>(case: &Case<'a>, path: PathNumber) -> Vec<Held<'a>> {
         let mut until = operation.invoked + write.ttl;
         let mut released = None;
         for other in &case.history.operations {
-            match &other.asked {
+            match &other.request {
                 Request::Var(VarRequest::Renew { lock_id, .. })
                     if *lock_id == write.lock_id && matches!(other.outcome, Outcome::Done(_)) =>
                 {
@@ -107,7 +107,12 @@ fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], violatio
         let mut steps = case.steps.iter().filter(|step| tenure.contains(&step.index));
         let Some(first) = steps.next() else { continue };
         let jump = steps.find_map(|step| {
-            let applied = case.history.lives.iter().filter_map(|life| life.applied.get(&step.index)).min()?;
+            let applied = case
+                .history
+                .incarnations
+                .iter()
+                .filter_map(|incarnation| incarnation.applied.get(&step.index))
+                .min()?;
             let passed = applied.since(held.operation.invoked);
             let counted = Duration::from_nanos(u64::try_from(step.time - first.time).ok()?);
             (counted > passed + case.skew(passed)).then_some((step.index, counted, passed))
@@ -137,7 +142,7 @@ fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], violation
 
 /// Checks that waiters acquire a lock in arrival order.
 fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) {
-    let waits = |operation: &&Operation| match &operation.asked {
+    let waits = |operation: &&Operation| match &operation.request {
         Request::Var(VarRequest::Apply(write)) => {
             write.path == path && write.kind == VarOpKind::LockAcquire && !write.wait.is_zero()
         }
@@ -148,7 +153,7 @@ fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) 
         let Some((write, own, ok, _)) = written(first) else { continue };
         let same = |one: &&&Operation| match case.history.is_cluster {
             true => case.is_steady(first.invoked, first.returned.max(one.returned)),
-            false => one.life == first.life,
+            false => one.incarnation == first.incarnation,
         };
         for second in waiters.iter().filter(|one| one.invoked > first.invoked + SLACK).filter(same) {
             // The first one waited all the time from before the second one came.
@@ -166,7 +171,9 @@ fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) 
 
 /// Checks that a lock that is not renewed expires in time.
 fn check_end(case: &Case<'_>, hold: &Hold, violations: &mut Vec<String>) {
-    let applied = |index: u64| case.history.lives.iter().filter_map(move |life| life.applied.get(&index)).min();
+    let applied = |index: u64| {
+        case.history.incarnations.iter().filter_map(move |incarnation| incarnation.applied.get(&index)).min()
+    };
     let ended = match hold.ended {
         Some(_) if !hold.expired => return,
         Some(index) => applied(index).copied().unwrap_or(case.end),
@@ -179,8 +186,8 @@ fn check_end(case: &Case<'_>, hold: &Hold, violations: &mut Vec<String>) {
         let reigns = case.history.reigns.iter().filter(|reign| reign.from <= ended);
         reigns.map(|reign| reign.from).max().filter(|from| case.history.is_calm(*from, ended))
     } else {
-        let mut lives = case.history.lives.iter().filter(|life| life.started <= ended);
-        lives.next_back().and_then(|life| life.ready)
+        let mut incarnations = case.history.incarnations.iter().filter(|incarnation| incarnation.started <= ended);
+        incarnations.next_back().and_then(|incarnation| incarnation.ready)
     };
     let Some(ready) = ready else { return };
     // An expiry proposed by the previous leader may be applied just after the change.
@@ -228,7 +235,7 @@ mod tests {
     fn op(write: VarWrite, times: (u64, u64), index: u64, ok: bool, fence: u64) -> Operation {
         let outcome = Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }));
         let request = Request::Var(VarRequest::Apply(write));
-        Operation { client: 0, life: 0, asked: request, invoked: at(times.0), returned: at(times.1), outcome }
+        Operation { client: 0, incarnation: 0, request, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
     fn violations(operations: Vec<Operation>) -> usize {
@@ -256,7 +263,7 @@ mod tests {
         assert_eq!(violations(vec![acquire("a", (0, 1), 10), release, acquire("b", (3, 4), 20)]), 0);
         let request = Request::Var(VarRequest::Renew { path: 4, lock_id: "a".to_owned() });
         let outcome = Outcome::Done(Reply::Var(VarReply::Renewed));
-        let renewal = Operation { client: 0, life: 0, asked: request, invoked: at(4), returned: at(5), outcome };
+        let renewal = Operation { client: 0, incarnation: 0, request, invoked: at(4), returned: at(5), outcome };
         assert_eq!(violations(vec![acquire("a", (0, 1), 10), renewal, acquire("b", (8, 9), 20)]), 1, "it was renewed");
         let again = op(write(VarOpKind::LockAcquire, "b", 0, 0), (8, 9), 20, true, 10);
         assert_eq!(violations(vec![acquire("a", (0, 1), 10), again]), 1, "the fence did not rise");
@@ -280,8 +287,12 @@ mod tests {
             touched: Vec::new(),
             alive: Vec::new(),
         };
-        let life = ProcessRecord { applied: [(10, at(1)), (11, at(3))].into(), ..ProcessRecord::default() };
-        let history = History { operations: vec![acquire("a", (0, 1), 10)], lives: vec![life], ..History::default() };
+        let incarnation = ProcessRecord { applied: [(10, at(1)), (11, at(3))].into(), ..ProcessRecord::default() };
+        let history = History {
+            operations: vec![acquire("a", (0, 1), 10)],
+            incarnations: vec![incarnation],
+            ..History::default()
+        };
         for (seconds, ended, expected) in [(103, None, 0), (104, None, 1), (104, Some(11), 1), (104, Some(10), 0)] {
             let mut replay = Replay::of(&[]);
             let (id, expired, graced) = ("a".to_owned(), false, false);

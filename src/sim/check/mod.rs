@@ -73,9 +73,9 @@ impl Case<'_> {
 
     /// Whether some process was about to stop within this time.
     pub(crate) fn is_stopping(&self, from: Instant, to: Instant) -> bool {
-        let lives = self.history.lives.iter();
-        lives
-            .filter_map(|life| Some((life.stopping?, life.ended.unwrap_or(self.end))))
+        let incarnations = self.history.incarnations.iter();
+        incarnations
+            .filter_map(|incarnation| Some((incarnation.stopping?, incarnation.ended.unwrap_or(self.end))))
             .any(|(at, end)| at <= to && from <= end)
     }
 }

@@ -43,7 +43,7 @@ impl Node {
 
     /// Returns the state after an operation, or `None` if its result is impossible in this state.
     pub(super) fn after(self, operation: &Operation, node: NodeNumber) -> Option<Node> {
-        match (&operation.asked, &operation.outcome) {
+        match (&operation.request, &operation.outcome) {
             (Request::Get { .. }, Outcome::Done(Reply::Node(_, seen))) => self.is_seen(seen.as_ref()),
             (Request::Restore { .. }, Outcome::Done(Reply::Node(index, seen))) => {
                 let restored =
@@ -51,7 +51,7 @@ impl Node {
                 seen.as_ref().map_or(Node { there: false, ..self }, restored).written(Some(*index))
             }
             (Request::List { .. }, Outcome::Done(Reply::Nodes(_, nodes))) => self.is_seen(nodes.get(&node)),
-            (_, Outcome::Done(Reply::Written(0) | Reply::Heard(0, _))) => self.unchanged(&operation.asked),
+            (_, Outcome::Done(Reply::Written(0) | Reply::Heard(0, _))) => self.unchanged(&operation.request),
             (request, Outcome::Done(Reply::Written(index) | Reply::Heard(index, _))) => {
                 self.change(request, Some(*index))
             }

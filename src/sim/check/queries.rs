@@ -24,7 +24,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
         if operation.outcome == Outcome::TimedOut {
             violations.push(format!("never answered: {operation:?}"));
         }
-        let Some((min, wait_nanos)) = operation.asked.query() else { continue };
+        let Some((min, wait_nanos)) = operation.request.query() else { continue };
         if let Some(index) = index_of(operation) {
             let wait = Duration::from_nanos(wait_nanos);
             check_answer(case, operation, (min, wait, index), violations);
@@ -72,7 +72,7 @@ fn check_order(case: &Case<'_>, violations: &mut Vec<String>) {
     let mut by_object: BTreeMap<Object, Vec<Moment>> = BTreeMap::new();
     for (at, operation) in case.history.operations.iter().enumerate() {
         let Some(index) = index_of(operation) else { continue };
-        let times = by_object.entry(object_of(&operation.asked)).or_default();
+        let times = by_object.entry(object_of(&operation.request)).or_default();
         times.push((operation.invoked, false, index, at));
         times.push((operation.returned, true, index, at));
     }
@@ -98,8 +98,8 @@ fn check_answer(case: &Case<'_>, operation: &Operation, request: (u64, Duration,
     let drained = match case.history.is_cluster {
         true => case.is_stopping(operation.invoked, operation.returned),
         false => {
-            let mut may_have_answered = case.history.lives.iter().skip(operation.life);
-            may_have_answered.any(|life| life.stopping.is_some_and(|at| at <= operation.returned))
+            let mut may_have_answered = case.history.incarnations.iter().skip(operation.incarnation);
+            may_have_answered.any(|incarnation| incarnation.stopping.is_some_and(|at| at <= operation.returned))
         }
     };
     let well = !case.history.is_cluster || case.is_steady(operation.invoked, operation.returned);
@@ -158,8 +158,8 @@ fn passed_over(
 
 /// Whether an entry changed what a query reads.
 fn concerns(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
-    let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
-    match (&operation.asked, id) {
+    let id = operation.request.node().and_then(|node| case.history.nodes.get(node));
+    match (&operation.request, id) {
         (Request::Var(request), _) => step.vars.iter().any(|path| request.reads(path)),
         (Request::Service(ServiceRequest::Read { name, .. }), _) => {
             step.services.iter().any(|changed| name.is_none_or(|name| name == changed))
@@ -174,22 +174,22 @@ fn change_at(case: &Case<'_>, operation: &Operation, min: u64) -> Option<Instant
     // In a cluster the leader answers, whoever was asked.
     let leads =
         |reign: &&Reign| reign.from <= operation.invoked && reign.to.is_none_or(|end| end >= operation.returned);
-    let life = match case.history.is_cluster {
-        true => case.history.reigns.iter().find(leads)?.life,
-        false => operation.life,
+    let incarnation = match case.history.is_cluster {
+        true => case.history.reigns.iter().find(leads)?.incarnation,
+        false => operation.incarnation,
     };
-    let life = case.history.lives.get(life)?;
+    let incarnation = case.history.incarnations.get(incarnation)?;
     let first = case.steps.iter().filter(|step| step.index > min).find(|step| concerns(case, operation, step))?;
-    let last_applied = *life.applied.last_key_value()?.0;
+    let last_applied = *incarnation.applied.last_key_value()?.0;
     if first.index > last_applied {
         return None;
     }
     // An entry older than this process was readable from its start.
-    let ready = if case.history.is_cluster { life.started } else { life.ready? };
+    let ready = if case.history.is_cluster { incarnation.started } else { incarnation.ready? };
     // An entry received in a snapshot became readable with the next index applied.
     let there = match case.history.is_cluster {
-        true => life.applied.range(first.index..).next().map(|(_, at)| *at),
-        false => life.applied.get(&first.index).copied(),
+        true => incarnation.applied.range(first.index..).next().map(|(_, at)| *at),
+        false => incarnation.applied.get(&first.index).copied(),
     };
-    Some(there.unwrap_or(life.started).max(ready))
+    Some(there.unwrap_or(incarnation.started).max(ready))
 }

@@ -17,18 +17,19 @@ pub(super) fn as_clients_see_it<'a>(history: &'a History, oracle: &Oracle, steps
     }
     let api_index: BTreeMap<u64, u64> = oracle.indexes().zip(steps.iter().map(|step| step.index)).collect();
     let mut history = history.clone();
-    for life in &mut history.lives {
-        life.applied = life.applied.iter().filter_map(|(index, at)| Some((*api_index.get(index)?, *at))).collect();
+    for incarnation in &mut history.incarnations {
+        incarnation.applied =
+            incarnation.applied.iter().filter_map(|(index, at)| Some((*api_index.get(index)?, *at))).collect();
     }
     for step in steps {
         let Some((_, state)) = &step.restored else { continue };
-        let applied = history.lives.iter().filter_map(|life| life.applied.get(&step.index)).min();
+        let applied = history.incarnations.iter().filter_map(|incarnation| incarnation.applied.get(&step.index)).min();
         let (invoked, returned) = (applied.copied().unwrap_or(Instant::ZERO), Instant::from_nanos(u64::MAX));
         for id in &step.touched {
             let Some(node) = history.number(id) else { continue };
             let outcome = Outcome::Done(Reply::Node(step.index, state.node(id).map(|node| seen(node))));
             let request = Request::Restore { node };
-            history.operations.push(Operation { client: SERVER, life: 0, asked: request, invoked, returned, outcome });
+            history.operations.push(Operation { client: SERVER, incarnation: 0, request, invoked, returned, outcome });
         }
     }
     Cow::Owned(history)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
-use crate::sim::clients::variables::{PATHS, PathNumber, sealed_nonce};
+use crate::sim::clients::variables::{PATHS, PathNumber, encrypted_nonce};
 use crate::sim::oracle::Step;
 
 /// A lock that is held.
@@ -171,7 +171,7 @@ impl Replay {
     }
 
     fn note_done(&mut self, op: &VarOp, index: u64) {
-        let nonce = sealed_nonce(&op.path, op.sealed.as_ref()).unwrap_or(0);
+        let nonce = encrypted_nonce(&op.path, op.encrypted.as_ref()).unwrap_or(0);
         if nonce > 0
             && let Some(first) = self.done.insert(nonce, index)
         {
@@ -191,7 +191,7 @@ impl Replay {
         }
         let fence = row.fence.max(op.fence);
         let held = row.lock.as_ref().map(|lock| lock.id == op.lock_id);
-        let nonce = sealed_nonce(&op.path, op.sealed.as_ref()).unwrap_or(0);
+        let nonce = encrypted_nonce(&op.path, op.encrypted.as_ref()).unwrap_or(0);
         let done = match op.kind {
             VarOpKind::Set | VarOpKind::Cas => held.unwrap_or(op.lock_id.is_empty()),
             VarOpKind::Delete | VarOpKind::DeleteCas => held.is_none(),

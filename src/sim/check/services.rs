@@ -74,7 +74,7 @@ pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<Strin
 
 fn versions<'a>(case: &Case<'a>, oracle: &Oracle) -> Vec<Version<'a>> {
     let history = case.history;
-    let drains = history.operations.iter().filter_map(|one| match (&one.asked, &one.outcome) {
+    let drains = history.operations.iter().filter_map(|one| match (&one.request, &one.outcome) {
         (Request::Drain { node, .. }, Outcome::Done(Reply::Written(index))) => {
             Some((*index, history.nodes.get(*node)?))
         }
@@ -88,7 +88,8 @@ fn versions<'a>(case: &Case<'a>, oracle: &Oracle) -> Vec<Version<'a>> {
         drained.extend(state.nodes_from("").filter(|node| node.drain.is_some()).map(|node| node.id.to_string()));
         drained.extend(acknowledged_drains.get(&step.index).map(|id| (*id).clone()));
         drained.retain(|id| state.node(id).is_some_and(|node| !node.eligible));
-        let applied = history.lives.iter().filter_map(|life| life.applied.get(&step.index)).min().copied();
+        let applied =
+            history.incarnations.iter().filter_map(|incarnation| incarnation.applied.get(&step.index)).min().copied();
         let at = applied.max(versions.last().map(|last| last.at)).unwrap_or(Instant::ZERO);
         versions.push(Version { step, at, listed: listed(&state), state, drained });
     }
@@ -152,7 +153,8 @@ fn events(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
 /// Checks that each reply shows the registry at the reply's index.
 fn replies(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     for operation in &case.history.operations {
-        let (Request::Service(request), Outcome::Done(Reply::Service(reply))) = (&operation.asked, &operation.outcome)
+        let (Request::Service(request), Outcome::Done(Reply::Service(reply))) =
+            (&operation.request, &operation.outcome)
         else {
             continue;
         };

@@ -142,7 +142,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
 /// Returns the time at which any server first applied each entry.
 fn first_applied(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     let mut first: BTreeMap<u64, Instant> = BTreeMap::new();
-    for (index, at) in case.history.lives.iter().flat_map(|life| &life.applied) {
+    for (index, at) in case.history.incarnations.iter().flat_map(|incarnation| &incarnation.applied) {
         let known = first.entry(*index).or_insert(*at);
         *known = (*known).min(*at);
     }
@@ -155,7 +155,7 @@ type Attempts<'a> = BTreeMap<(u64, u64), Vec<(&'a Operation, &'a Stamped)>>;
 fn tries<'a>(case: &Case<'a>) -> Attempts<'a> {
     let mut tries = Attempts::new();
     for operation in &case.history.operations {
-        let Request::Stamped(stamped) = &operation.asked else { continue };
+        let Request::Stamped(stamped) = &operation.request else { continue };
         if !stamped.stranger {
             let place = (stamped.stamp.id, stamped.stamp.sequence);
             tries.entry(place).or_default().push((operation, stamped));
@@ -211,13 +211,13 @@ fn check_replies(
     // For each session, the time at which each `acknowledged_below` was first sent.
     let mut acknowledged: BTreeMap<u64, BTreeMap<u64, Instant>> = BTreeMap::new();
     for operation in &case.history.operations {
-        if let Request::Stamped(stamped) = &operation.asked {
+        if let Request::Stamped(stamped) = &operation.request {
             let of = acknowledged.entry(stamped.stamp.id).or_default();
             of.entry(stamped.stamp.acknowledged_below).or_insert(operation.invoked);
         }
     }
     for operation in &case.history.operations {
-        let (id, stamped) = match &operation.asked {
+        let (id, stamped) = match &operation.request {
             Request::Stamped(stamped) => (stamped.stamp.id, Some(stamped)),
             Request::Session(SessionOp::KeepAlive { id, .. } | SessionOp::Close { id, .. }) => (*id, None),
             _ => continue,
@@ -261,7 +261,7 @@ fn check_ends(
     let mut signs: BTreeMap<u64, Vec<(u64, Instant)>> = BTreeMap::new();
     let mut ttls: BTreeMap<u64, Duration> = BTreeMap::new();
     for operation in &case.history.operations {
-        match (&operation.asked, &operation.outcome) {
+        match (&operation.request, &operation.outcome) {
             (Request::Session(SessionOp::Close { id, .. }), _) => {
                 closed.entry(*id).or_insert(operation.invoked);
             }

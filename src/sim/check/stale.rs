@@ -17,24 +17,28 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
     let mut replies: BTreeMap<(usize, usize), Vec<(Instant, u64)>> = BTreeMap::new();
     for operation in &case.history.operations {
         let (Request::Var(VarRequest::Glance { path }), Outcome::Done(Reply::Var(answered))) =
-            (&operation.asked, &operation.outcome)
+            (&operation.request, &operation.outcome)
         else {
             continue;
         };
         let VarReply::Glanced { index, seen, last_contact } = answered else { continue };
-        let Some(life) = case.history.lives.get(operation.life) else { continue };
+        let Some(incarnation) = case.history.incarnations.get(operation.incarnation) else { continue };
         // A connection that a paused process never accepted can be served by its successor.
-        let is_successor = |other: &ProcessRecord| other.site == life.site && other.started <= operation.returned;
-        let was_replaced = case.history.lives.iter().skip(operation.life + 1).any(is_successor);
-        let began_before = life.started <= operation.invoked && !was_replaced;
+        let is_successor =
+            |other: &ProcessRecord| other.host == incarnation.host && other.started <= operation.returned;
+        let was_replaced = case.history.incarnations.iter().skip(operation.incarnation + 1).any(is_successor);
+        let began_before = incarnation.started <= operation.invoked && !was_replaced;
         // A server that lacks a key or disk space forwards the read to the leader, whose last contact is zero.
         let led_throughout = |(from, to): &(Instant, Option<Instant>)| {
             *from <= operation.invoked && to.is_none_or(|to| to >= operation.returned)
         };
-        let is_leaders = last_contact.is_zero() && !life.led.iter().any(led_throughout);
+        let is_leaders = last_contact.is_zero() && !incarnation.led.iter().any(led_throughout);
         let violations_by = |answerer: &ProcessRecord| {
-            let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(answerer) };
-            let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
+            let incarnations = if is_leaders { &case.history.incarnations[..] } else { std::slice::from_ref(answerer) };
+            let applied = incarnations
+                .iter()
+                .flat_map(|incarnation| &incarnation.applied)
+                .filter(|(_, at)| **at <= operation.returned);
             let applied = applied.map(|(index, _)| *index).max();
             // A process that has applied nothing yet serves the state recovered from its disk.
             let most = applied.filter(|_| !was_replaced).unwrap_or(u64::MAX);
@@ -44,16 +48,16 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
             }
             found
         };
-        let as_own = violations_by(life);
-        let is_forwarded =
-            !as_own.is_empty() && presumed_leaders(case, operation, life).any(|other| violations_by(other).is_empty());
+        let as_own = violations_by(incarnation);
+        let is_forwarded = !as_own.is_empty()
+            && presumed_leaders(case, operation, incarnation).any(|other| violations_by(other).is_empty());
         if !is_forwarded {
             violations.extend(as_own.iter().map(|why| format!("{why}: {operation:?}")));
         }
         if began_before {
             let own = (!is_leaders && !is_forwarded).then_some((operation.returned, *index));
-            replies.entry((operation.life, *path)).or_default().extend(own);
-            let before = replies.get(&(operation.life, *path)).map_or(&[][..], Vec::as_slice);
+            replies.entry((operation.incarnation, *path)).or_default().extend(own);
+            let before = replies.get(&(operation.incarnation, *path)).map_or(&[][..], Vec::as_slice);
             if before.iter().any(|(at, before)| *at < operation.invoked && before > index) {
                 violations.push(format!("a server went back: {operation:?}"));
             }
@@ -71,19 +75,19 @@ fn check_value(replay: &Replay, path: usize, (index, seen): (u64, Option<SeenVar
     check_index(replay, index, seen.map(|seen| seen.modify_index), &spans)
 }
 
-/// Returns the processes to which `life` may have forwarded a read. One that is elected but not ready, or that has
+/// Returns the processes to which `incarnation` may have forwarded a read. One that is elected but not ready, or that has
 /// been deposed, answers from its own state and with its own last contact, as a follower does.
 fn presumed_leaders<'a>(
     case: &Case<'a>,
     operation: &Operation,
-    life: &ProcessRecord,
+    incarnation: &ProcessRecord,
 ) -> impl Iterator<Item = &'a ProcessRecord> {
     let (invoked, returned) = (operation.invoked, operation.returned);
     // The answer to a forwarded read is itself a contact with the presumed leader.
-    let has_heard = life.heard.iter().any(|at| (invoked..=returned).contains(at));
+    let has_heard = incarnation.heard.iter().any(|at| (invoked..=returned).contains(at));
     // A server forwards stale reads only while it lacks disk space or a key, and health reports both.
-    let has_reason = life.unwell.iter().any(|(from, to)| *from <= returned && to.is_none_or(|to| to >= invoked));
-    case.history.lives.iter().filter(move |other| {
+    let has_reason = incarnation.unwell.iter().any(|(from, to)| *from <= returned && to.is_none_or(|to| to >= invoked));
+    case.history.incarnations.iter().filter(move |other| {
         has_heard
             && has_reason
             && other.ended.is_none_or(|at| at >= invoked)
@@ -93,7 +97,7 @@ fn presumed_leaders<'a>(
 
 /// Returns whether the server heard from its presumed leader, or was the leader, `before` its reply. The reply was made
 /// at some moment between the call's start and return; the check allows for clock drift.
-fn had_contact(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, before: Duration) -> bool {
+fn had_contact(case: &Case<'_>, operation: &Operation, incarnation: &ProcessRecord, before: Duration) -> bool {
     let skew = case.skew(before);
     let back = |from: Instant, by: Duration| Some(Instant::ZERO + from.since(Instant::ZERO).checked_sub(by)?);
     let Some(to) = back(operation.returned + skew, before) else {
@@ -101,11 +105,12 @@ fn had_contact(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, bef
         return true;
     };
     let from = back(operation.invoked, before + skew).unwrap_or(Instant::ZERO);
-    let led = life.led.iter().any(|(begin, end)| *begin <= to && end.is_none_or(|end| end >= from));
+    let led = incarnation.led.iter().any(|(begin, end)| *begin <= to && end.is_none_or(|end| end >= from));
     // A server that lacks a key forwards the read to the leader, which may step down before it answers.
     let during_call = operation.invoked..=operation.returned;
-    let mut reigns = case.history.lives.iter().flat_map(|life| &life.led);
+    let mut reigns = case.history.incarnations.iter().flat_map(|incarnation| &incarnation.led);
     let is_former_leaders =
         reigns.any(|(begin, end)| *begin <= to && end.is_some_and(|end| during_call.contains(&end)));
-    led || is_former_leaders || life.heard.get(life.heard.partition_point(|at| *at < from)).is_some_and(|at| *at <= to)
+    led || is_former_leaders
+        || incarnation.heard.get(incarnation.heard.partition_point(|at| *at < from)).is_some_and(|at| *at <= to)
 }

@@ -29,11 +29,11 @@ const HANDED_BACK_AFTER: Duration = Duration::from_secs(4);
 
 pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     // A node may take minutes to answer.
-    let has_bound = |one: &&Operation| one.client != SERVER && !matches!(one.asked, Request::CallNode { .. });
+    let has_bound = |one: &&Operation| one.client != SERVER && !matches!(one.request, Request::CallNode { .. });
     for operation in case.history.operations.iter().filter(has_bound) {
         let found = late_call(case, operation).or_else(|| {
             // A waiter's answer is a log entry.
-            let needs_disk = |sample: &Sample| operation.asked.writes() && sample.at <= sample.disks_stall_until;
+            let needs_disk = |sample: &Sample| operation.request.writes() && sample.at <= sample.disks_stall_until;
             let open = (operation.client, operation.invoked, operation.returned);
             waits(operation).then(|| delayed_stop(case, open, needs_disk))?
         });
@@ -69,16 +69,17 @@ fn outlasts(
 
 /// Whether a call asks to wait for a change or for a lock.
 fn waits(operation: &Operation) -> bool {
-    !operation.asked.wait().is_zero() && operation.asked.query().is_none_or(|(min, _)| min > 0)
+    !operation.request.wait().is_zero() && operation.request.query().is_none_or(|(min, _)| min > 0)
 }
 
 /// Describes the bound that a call has exceeded, if any.
 fn late_call(case: &Case<'_>, operation: &Operation) -> Option<String> {
-    let Operation { client, invoked, returned, asked, .. } = operation;
+    let Operation { client, invoked, returned, request, .. } = operation;
     let open = (*client, *invoked, *returned);
     // A query that accepts stale data bridges an outage until the end of its own wait.
-    let bridges = matches!(asked, Request::Service(ServiceRequest::Read { .. }) | Request::Kv(_)) && !asked.writes();
-    let unserved = (*client, if bridges { *invoked + asked.wait() } else { *invoked }, *returned);
+    let bridges =
+        matches!(request, Request::Service(ServiceRequest::Read { .. }) | Request::Kv(_)) && !request.writes();
+    let unserved = (*client, if bridges { *invoked + request.wait() } else { *invoked }, *returned);
     let noticed = if waits(operation) { QUIET_AFTER } else { SILENT_AFTER };
     let late = |what: &str, open, bound, holds: &dyn Fn(&Sample, &HostSample) -> bool| {
         let since = outlasts(case, open, bound, holds)?;
@@ -93,7 +94,7 @@ fn late_call(case: &Case<'_>, operation: &Operation) -> Option<String> {
         })
         // A relay and its server may each hold the call.
         .or_else(|| late("when nobody led", unserved, noticed + 2 * HOLD_TIMEOUT, &|sample, _| !sample.has_leader))
-        .or_else(|| late("without any fault", open, asked.wait() + WRITE_SLACK, &|sample, _| is_steady(sample)))
+        .or_else(|| late("without any fault", open, request.wait() + WRITE_SLACK, &|sample, _| is_steady(sample)))
 }
 
 /// Describes how a call or stream that only waits has kept its process from stopping, if it has.
@@ -108,7 +109,8 @@ fn delayed_stop(case: &Case<'_>, open: Open, is_excused: impl Fn(&Sample) -> boo
 /// `from`, by which they were committed, to `to`.
 pub(super) fn silent_stream(case: &Case<'_>, client: usize, index: u64, from: Instant, to: Instant) -> Option<String> {
     let open = (client, from, to);
-    let applied = |host: &HostSample| case.history.lives.get(host.life).map(|life| &life.applied);
+    let applied =
+        |host: &HostSample| case.history.incarnations.get(host.incarnation).map(|incarnation| &incarnation.applied);
     let has_entry = |sample: &Sample, host: &HostSample| {
         applied(host).and_then(|applied| applied.range(index..).next()).is_some_and(|(_, at)| *at <= sample.at)
     };

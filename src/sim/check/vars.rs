@@ -17,7 +17,7 @@ use super::super::history::{Operation, Outcome, Reply, Request};
 use super::rules::Replay;
 use super::{Case, is_unsure};
 use crate::sim::clients::requests::nanos;
-use crate::sim::clients::variables::{PATHS, SeenVar, VarReply, VarRequest, VarWrite, sealed_nonce};
+use crate::sim::clients::variables::{PATHS, SeenVar, VarReply, VarRequest, VarWrite, encrypted_nonce};
 use crate::sim::oracle::Step;
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<String>) {
@@ -28,7 +28,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, violations: &mut Vec<Strin
     }
     let by_index: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
     for operation in &case.history.operations {
-        let Request::Var(request) = &operation.asked else { continue };
+        let Request::Var(request) = &operation.request else { continue };
         let verdict = match &operation.outcome {
             Outcome::Done(Reply::Var(answered)) => {
                 check_answer(&times, replay, &by_index, operation, request, answered)
@@ -95,9 +95,10 @@ impl Times {
             };
             acknowledged.push((operation.returned, index));
         }
-        let lives = case.history.lives.iter();
-        let applied: Vec<Vec<(Instant, u64)>> =
-            lives.map(|life| life.applied.iter().map(|(index, at)| (*at, *index)).collect()).collect();
+        let incarnations = case.history.incarnations.iter();
+        let applied: Vec<Vec<(Instant, u64)>> = incarnations
+            .map(|incarnation| incarnation.applied.iter().map(|(index, at)| (*at, *index)).collect())
+            .collect();
         let anywhere = case.history.is_cluster.then(|| running_maximum(applied.concat()));
         Times { acknowledged: running_maximum(acknowledged), applied, anywhere }
     }
@@ -106,16 +107,16 @@ impl Times {
     fn window(&self, operation: &Operation) -> (u64, u64) {
         let before = self.acknowledged.partition_point(|(at, _)| *at < operation.invoked);
         let least = before.checked_sub(1).and_then(|at| self.acknowledged.get(at)).map_or(0, |(_, index)| *index);
-        let of_life = self.applied.get(operation.life).map_or(&[][..], Vec::as_slice);
+        let of_incarnation = self.applied.get(operation.incarnation).map_or(&[][..], Vec::as_slice);
         // In a cluster any server may have answered.
-        let applied = self.anywhere.as_deref().unwrap_or(of_life);
+        let applied = self.anywhere.as_deref().unwrap_or(of_incarnation);
         let until = applied.partition_point(|(at, _)| *at <= operation.returned);
         let most = match until.checked_sub(1).and_then(|at| applied.get(at)) {
             Some((_, index)) => *index,
             None => applied.first().map_or(u64::MAX, |(_, index)| index - 1),
         };
         // A connection that a paused process never accepted can be served by its successor.
-        let later = self.applied.iter().skip(operation.life).skip(1).filter(|_| self.anywhere.is_none());
+        let later = self.applied.iter().skip(operation.incarnation).skip(1).filter(|_| self.anywhere.is_none());
         let of_successors = later.flat_map(|applied| applied.iter().take_while(|(at, _)| *at <= operation.returned));
         (least, of_successors.map(|(_, index)| *index).fold(most, u64::max))
     }
@@ -213,7 +214,7 @@ fn is_of(op: &VarOp, request: &VarWrite) -> bool {
     let is_lock = request.kind == VarOpKind::LockAcquire;
     op.kind == request.kind
         && PATHS.get(request.path) == Some(&&*op.path)
-        && sealed_nonce(&op.path, op.sealed.as_ref()) == Some(request.nonce)
+        && encrypted_nonce(&op.path, op.encrypted.as_ref()) == Some(request.nonce)
         && op.check_index == request.check
         && op.fence == request.fence
         && crate::state::secret::is_secret(&request.lock_id, &op.lock_id)

@@ -10,14 +10,14 @@ use crate::wire::first_byte::FirstByte;
 
 use super::requests;
 use super::transport::{Transport, TransportEvent};
-use super::workload::{LaneAction, Role};
+use super::workload::{ChannelAction, Role};
 use crate::sim::context::{Event, SimContext};
 use crate::sim::history::{OperationId, Outcome, Request};
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 use crate::sim::network::{LinkFailure, LinkId, Party, ReadResult, Side, WriteResult};
 
 /// Time a client waits for a reply, on top of the wait that the request asks for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The call, event stream or restore in progress on a lane.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl InFlight {
 }
 
 #[derive(Debug)]
-pub(in crate::sim) struct Lane {
+pub(in crate::sim) struct Channel {
     pub(super) role: Role,
     pub(in crate::sim) busy: Option<InFlight>,
     /// An idle stream kept for the next call.
@@ -76,7 +76,7 @@ pub(crate) struct Client {
     /// The server that it calls, or called last.
     pub(in crate::sim) host: HostNumber,
     kinds: Vec<FirstByte>,
-    pub(in crate::sim) lanes: Vec<Lane>,
+    pub(in crate::sim) channels: Vec<Channel>,
     pub(in crate::sim) connection: Option<Connection>,
     connections: u64,
     timer: Option<Instant>,
@@ -89,12 +89,12 @@ pub(crate) struct Client {
 impl Client {
     /// Creates a client with a lane for each role. Each of its connections uses one of the protocols in `kinds`.
     pub(crate) fn new(number: usize, kinds: &[FirstByte], roles: Vec<Role>) -> Client {
-        let lanes = roles.into_iter().map(|role| Lane { role, busy: None, stream: None }).collect();
+        let channels = roles.into_iter().map(|role| Channel { role, busy: None, stream: None }).collect();
         Client {
             number,
             host: number,
             kinds: kinds.to_vec(),
-            lanes,
+            channels,
             connection: None,
             connections: 0,
             timer: None,
@@ -105,13 +105,14 @@ impl Client {
     }
 
     /// Returns the number of lanes.
-    pub(crate) fn lanes(&self) -> usize {
-        self.lanes.len()
+    pub(crate) fn channels(&self) -> usize {
+        self.channels.len()
     }
 
     /// Queues a request on the administrator lane, for the server `at` or for any server.
     pub(crate) fn administer(&mut self, cx: &mut SimContext, request: Request, at: Option<HostNumber>) {
-        let Some(Role::Administrator(administrator)) = self.lanes.first_mut().map(|lane| &mut lane.role) else {
+        let Some(Role::Administrator(administrator)) = self.channels.first_mut().map(|channel| &mut channel.role)
+        else {
             return;
         };
         administrator.asks.push_back(request);
@@ -123,29 +124,29 @@ impl Client {
 
     /// Returns whether administrator requests are queued; these are sent even in the quiet phase.
     fn has_duties(&self) -> bool {
-        let has = |lane: &Lane| matches!(&lane.role, Role::Administrator(one) if !one.asks.is_empty());
-        self.lanes.iter().any(has)
+        let has = |channel: &Channel| matches!(&channel.role, Role::Administrator(one) if !one.asks.is_empty());
+        self.channels.iter().any(has)
     }
 
     /// Starts the next action of an idle lane.
-    pub(crate) fn act(&mut self, cx: &mut SimContext, lane: usize) {
-        if (cx.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
+    pub(crate) fn act(&mut self, cx: &mut SimContext, channel: usize) {
+        if (cx.quiet && !self.has_duties()) || self.channels.get(channel).is_none_or(|channel| channel.busy.is_some()) {
             return;
         }
-        let Some(next) = self.lanes.get_mut(lane).map(|lane| lane.role.next(cx)) else { return };
+        let Some(next) = self.channels.get_mut(channel).map(|channel| channel.role.next(cx)) else { return };
         match next {
-            LaneAction::Sleep(wait) => self.act_after(cx, lane, wait),
-            LaneAction::Restore => self.restore(cx, lane),
-            LaneAction::Noise => self.make_noise(cx, lane),
-            LaneAction::Ask(request) => self.ask(cx, lane, request),
-            LaneAction::Subscribe { node, from } => self.subscribe(cx, lane, node, false, from),
-            LaneAction::SubscribeToServices(from) => self.subscribe(cx, lane, None, true, from),
+            ChannelAction::Sleep(wait) => self.act_after(cx, channel, wait),
+            ChannelAction::Restore => self.restore(cx, channel),
+            ChannelAction::Noise => self.make_noise(cx, channel),
+            ChannelAction::Ask(request) => self.ask(cx, channel, request),
+            ChannelAction::Subscribe { node, from } => self.subscribe(cx, channel, node, false, from),
+            ChannelAction::SubscribeToServices(from) => self.subscribe(cx, channel, None, true, from),
         }
     }
 
-    pub(super) fn act_after(&mut self, cx: &mut SimContext, lane: usize, wait: Duration) {
+    pub(super) fn act_after(&mut self, cx: &mut SimContext, channel: usize, wait: Duration) {
         let wait = wait + Duration::from_micros(50);
-        cx.after(wait, Event::Lane(self.number, lane));
+        cx.after(wait, Event::Channel(self.number, channel));
     }
 
     pub(in crate::sim) fn dial(&mut self, cx: &mut SimContext) {
@@ -177,7 +178,7 @@ impl Client {
             return host;
         }
         if cx.options.relays > 0 {
-            self.host = cx.sites.len() - 1;
+            self.host = cx.hosts.len() - 1;
             return self.host;
         }
         if servers > 1 && (self.host >= servers || cx.rng.chance(1, 2)) {
@@ -187,35 +188,35 @@ impl Client {
         self.host
     }
 
-    fn ask(&mut self, cx: &mut SimContext, lane: usize, request: Request) {
+    fn ask(&mut self, cx: &mut SimContext, channel: usize, request: Request) {
         self.dial(cx);
         let now = cx.now;
-        let others_busy = self.lanes.iter().any(|lane| lane.busy.is_some());
-        let held = self.lanes.get_mut(lane).and_then(|lane| lane.stream.take());
+        let others_busy = self.channels.iter().any(|channel| channel.busy.is_some());
+        let held = self.channels.get_mut(channel).and_then(|channel| channel.stream.take());
         let Some(connection) = &mut self.connection else { return };
         let transport = &mut connection.transport;
         if others_busy && !transport.is_mux() {
-            return self.act_after(cx, lane, Duration::from_millis(20));
+            return self.act_after(cx, channel, Duration::from_millis(20));
         }
         let stream = if transport.takes_calls() { held.or_else(|| transport.open(now)) } else { None };
         let Some(stream) = stream else {
             self.hang_up(cx);
-            return self.act_after(cx, lane, Duration::from_millis(100));
+            return self.act_after(cx, channel, Duration::from_millis(100));
         };
         self.seq += 1;
         let (method, body) = requests::request(&request, &cx.fleet, cx.options.has_logins);
         transport.call(stream, self.seq, method, &body);
-        let life = cx.life_at(self.host);
-        let operation = cx.history.ask(self.number, life, now, request.clone());
-        cx.after(request.wait() + PATIENCE, Event::Patience(self.number, operation));
-        if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(InFlight::Call { operation, request, stream, seq: self.seq });
+        let incarnation = cx.incarnation_at(self.host);
+        let operation = cx.history.ask(self.number, incarnation, now, request.clone());
+        cx.after(request.wait() + TIMEOUT, Event::Timeout(self.number, operation));
+        if let Some(channel) = self.channels.get_mut(channel) {
+            channel.busy = Some(InFlight::Call { operation, request, stream, seq: self.seq });
         }
         self.flush(cx);
     }
 
     /// Sends random bytes or a truncated message on a separate connection.
-    fn make_noise(&mut self, cx: &mut SimContext, lane: usize) {
+    fn make_noise(&mut self, cx: &mut SimContext, channel: usize) {
         for old in std::mem::take(&mut self.noise) {
             abandon(cx, old);
         }
@@ -235,7 +236,7 @@ impl Client {
         }
         self.noise.push(link);
         let wait = cx.rng.jitter(Duration::from_secs(8));
-        self.act_after(cx, lane, wait);
+        self.act_after(cx, channel, wait);
     }
 
     // Network events.
@@ -332,8 +333,9 @@ impl Client {
         if connection.transport.is_incoming(stream) {
             return self.on_request(cx, stream);
         }
-        let lane = self.lanes.iter().position(|lane| lane.busy.as_ref().is_some_and(|busy| busy.stream() == stream));
-        let Some(lane) = lane else {
+        let channel =
+            self.channels.iter().position(|channel| channel.busy.as_ref().is_some_and(|busy| busy.stream() == stream));
+        let Some(channel) = channel else {
             // A stream that was given up may still bring its answer; a plain connection has nothing else on it.
             if !connection.transport.is_mux() {
                 cx.wrong(format!("client {}: bytes that nobody asked for", self.number));
@@ -341,16 +343,16 @@ impl Client {
             }
             return;
         };
-        match self.lanes.get(lane).and_then(|lane| lane.busy.as_ref()) {
-            Some(InFlight::Call { .. }) => self.on_reply(cx, lane),
-            Some(InFlight::Events { .. }) => self.on_events(cx, lane),
-            Some(InFlight::Restore { .. }) => self.on_restored(cx, lane),
+        match self.channels.get(channel).and_then(|channel| channel.busy.as_ref()) {
+            Some(InFlight::Call { .. }) => self.on_reply(cx, channel),
+            Some(InFlight::Events { .. }) => self.on_events(cx, channel),
+            Some(InFlight::Restore { .. }) => self.on_restored(cx, channel),
             None => {}
         }
     }
 
-    fn on_reply(&mut self, cx: &mut SimContext, lane: usize) {
-        let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
+    fn on_reply(&mut self, cx: &mut SimContext, channel: usize) {
+        let (Some(connection), Some(held)) = (&mut self.connection, self.channels.get_mut(channel)) else { return };
         let Some(InFlight::Call { operation, request, stream, seq }) = &held.busy else { return };
         let (operation, stream) = (*operation, *stream);
         let (head, body) = match connection.transport.take_reply(stream) {
@@ -386,7 +388,7 @@ impl Client {
         if cx.rng.chance(cx.options.bad_wires, 2000) {
             self.abandon_connection(cx);
         }
-        self.act_after(cx, lane, wait);
+        self.act_after(cx, channel, wait);
     }
 
     /// Abandons the connection and the calls on it.
@@ -403,17 +405,17 @@ impl Client {
 
     pub(super) fn stream_ended(&mut self, cx: &mut SimContext, stream: u32) {
         let mut ended = Vec::new();
-        for (number, lane) in self.lanes.iter_mut().enumerate() {
-            if lane.stream == Some(stream) {
-                lane.stream = None;
+        for (number, channel) in self.channels.iter_mut().enumerate() {
+            if channel.stream == Some(stream) {
+                channel.stream = None;
             }
-            let Some(busy) = lane.busy.take_if(|busy| busy.stream() == stream) else { continue };
+            let Some(busy) = channel.busy.take_if(|busy| busy.stream() == stream) else { continue };
             busy.record_end(cx);
             ended.push(number);
         }
-        for lane in ended {
+        for channel in ended {
             let wait = cx.rng.jitter(Duration::from_secs(1));
-            self.act_after(cx, lane, wait);
+            self.act_after(cx, channel, wait);
         }
     }
 
@@ -424,7 +426,7 @@ impl Client {
         match connection.transport.take_request(stream) {
             Ok(None) => {}
             Ok(Some((head, body))) => {
-                let own = self.lanes.iter().find_map(|lane| match lane.role {
+                let own = self.channels.iter().find_map(|channel| match channel.role {
                     Role::Agent { node, .. } => cx.fleet.get(node),
                     _ => None,
                 });
@@ -464,16 +466,16 @@ impl Client {
     // The end of a connection.
 
     /// Gives up on an operation if it is still unanswered at its deadline.
-    pub(crate) fn lose_patience(&mut self, cx: &mut SimContext, operation: OperationId) {
-        let waits =
-            |lane: &Lane| matches!(lane.busy, Some(InFlight::Call { operation: held, .. }) if held == operation);
-        if !self.lanes.iter().any(waits) {
+    pub(crate) fn time_out(&mut self, cx: &mut SimContext, operation: OperationId) {
+        let waits = |channel: &Channel| matches!(channel.busy, Some(InFlight::Call { operation: held, .. }) if held == operation);
+        if !self.channels.iter().any(waits) {
             return;
         }
         let link = self.connection.as_ref().and_then(|connection| cx.network.link(connection.link));
         // A node may never answer; any other call on an intact link must get a reply.
-        let is_call = matches!(cx.history.operations.get(operation).map(|o| &o.asked), Some(Request::CallNode { .. }));
-        let calm = cx.history.is_calm(Instant::ZERO + (cx.now - Instant::ZERO).saturating_sub(PATIENCE), cx.now);
+        let is_call =
+            matches!(cx.history.operations.get(operation).map(|o| &o.request), Some(Request::CallNode { .. }));
+        let calm = cx.history.is_calm(Instant::ZERO + (cx.now - Instant::ZERO).saturating_sub(TIMEOUT), cx.now);
         let whole = link.is_some_and(|link| !link.silent) && !is_call && calm;
         let outcome = if whole { Outcome::TimedOut } else { Outcome::Unknown };
         cx.history.end(operation, cx.now, outcome);
@@ -484,8 +486,8 @@ impl Client {
     pub(crate) fn hang_up(&mut self, cx: &mut SimContext) {
         if let Some(link) = self.connection.as_ref().map(|connection| connection.link) {
             let whole = cx.network.link(link).is_some_and(|link| !link.silent);
-            for lane in &self.lanes {
-                if let Some(InFlight::Events { subscription, .. }) = &lane.busy
+            for channel in &self.channels {
+                if let Some(InFlight::Events { subscription, .. }) = &channel.busy
                     && let Some(seen) = cx.history.subscriptions.get_mut(*subscription)
                 {
                     seen.whole = whole;
@@ -501,8 +503,8 @@ impl Client {
         for link in std::mem::take(&mut self.noise) {
             cx.close(link, Side::Client);
         }
-        for lane in &mut self.lanes {
-            if let Role::Administrator(administrator) = &mut lane.role {
+        for channel in &mut self.channels {
+            if let Role::Administrator(administrator) = &mut channel.role {
                 administrator.asks.clear();
             }
         }
@@ -511,13 +513,13 @@ impl Client {
 
     fn lost(&mut self, cx: &mut SimContext) {
         self.connection = None;
-        for number in 0..self.lanes.len() {
-            let Some(lane) = self.lanes.get_mut(number) else { continue };
-            lane.stream = None;
-            let Some(busy) = lane.busy.take() else { continue };
+        for number in 0..self.channels.len() {
+            let Some(channel) = self.channels.get_mut(number) else { continue };
+            channel.stream = None;
+            let Some(busy) = channel.busy.take() else { continue };
             busy.record_end(cx);
             if let InFlight::Call { request, .. } = busy {
-                lane.role.learn(cx, &request, &Outcome::Unknown);
+                channel.role.learn(cx, &request, &Outcome::Unknown);
             }
             let wait = cx.rng.jitter(Duration::from_millis(800));
             self.act_after(cx, number, wait);
@@ -527,11 +529,11 @@ impl Client {
     /// Returns the host that the client is connected to, if the connection works.
     pub(crate) fn reached_host(&self, cx: &SimContext) -> Option<HostNumber> {
         let link = cx.network.link(self.connection.as_ref()?.link)?;
-        (!link.silent && !cx.network.is_apart(link.from, Party::Site(link.to))).then_some(link.to)
+        (!link.silent && !cx.network.is_apart(link.from, Party::Host(link.to))).then_some(link.to)
     }
 
     /// Returns whether a call is still unanswered.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.lanes.iter().any(|lane| matches!(lane.busy, Some(InFlight::Call { .. })))
+        self.channels.iter().any(|channel| matches!(channel.busy, Some(InFlight::Call { .. })))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::wire::entry::var::VarOpKind;
 
 use super::variables::{FIRST_LOCK, PATHS, PREFIXES, PathNumber, VarReply, VarRequest, VarWrite};
-use super::workload::{LaneAction, pick};
+use super::workload::{ChannelAction, pick};
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
 
@@ -68,13 +68,18 @@ pub(in crate::sim) fn write(cx: &mut SimContext, kind: VarOpKind, path: PathNumb
 
 impl Keeper {
     /// Chooses the next action.
-    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         if let Some(path) = self.reads_again.take() {
-            return LaneAction::Ask(Request::Var(VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: false }));
+            return ChannelAction::Ask(Request::Var(VarRequest::Read {
+                path,
+                min: 0,
+                wait_nanos: 0,
+                consistent: false,
+            }));
         }
         let path = cx.rng.below(PATHS.len() as u64) as usize;
         if cx.options.servers > 1 && cx.rng.chance(1, 4) {
-            return LaneAction::Ask(Request::Var(VarRequest::Glance { path }));
+            return ChannelAction::Ask(Request::Var(VarRequest::Glance { path }));
         }
         let request = match cx.rng.below(100) {
             0..60 => VarRequest::Apply(self.write(cx, path)),
@@ -87,7 +92,7 @@ impl Keeper {
             }
             _ => VarRequest::List { prefix: pick(cx, &PREFIXES), min: 0, wait_nanos: 0 },
         };
-        LaneAction::Ask(Request::Var(request))
+        ChannelAction::Ask(Request::Var(request))
     }
 
     fn write(&self, cx: &mut SimContext, path: PathNumber) -> VarWrite {
@@ -124,10 +129,10 @@ impl Keeper {
 
 impl Follower {
     /// Chooses the next action.
-    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         let wait_nanos = pick(cx, &[2, 9, 20]) * 1_000_000_000;
         let min = if cx.rng.chance(1, 20) { 0 } else { self.seen };
-        LaneAction::Ask(Request::Var(match self.path {
+        ChannelAction::Ask(Request::Var(match self.path {
             Some(path) => VarRequest::Read { path, min, wait_nanos, consistent: false },
             None => VarRequest::List { prefix: self.prefix, min, wait_nanos },
         }))
@@ -157,7 +162,7 @@ impl Locker {
     }
 
     /// Chooses the next action.
-    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         let Some(held) = self.held else { return self.acquire(cx) };
         let path = self.path;
         let under = |cx: &mut SimContext, lock_id: &str| VarWrite {
@@ -169,7 +174,7 @@ impl Locker {
             // Act as if the lock were still held, or as a writer that knows only the fence.
             let what = cx.rng.below(10);
             self.held = None;
-            return LaneAction::Ask(Request::Var(match what {
+            return ChannelAction::Ask(Request::Var(match what {
                 0..6 => VarRequest::Apply(under(cx, "")),
                 6..8 => VarRequest::Apply(under(cx, &self.lock_id)),
                 8 => VarRequest::Renew { path, lock_id: self.lock_id.clone() },
@@ -177,8 +182,8 @@ impl Locker {
             }));
         }
         match cx.rng.below(100) {
-            0..55 => LaneAction::Ask(Request::Var(VarRequest::Renew { path, lock_id: self.lock_id.clone() })),
-            55..75 => LaneAction::Ask(Request::Var(VarRequest::Apply(under(cx, &self.lock_id)))),
+            0..55 => ChannelAction::Ask(Request::Var(VarRequest::Renew { path, lock_id: self.lock_id.clone() })),
+            55..75 => ChannelAction::Ask(Request::Var(VarRequest::Apply(under(cx, &self.lock_id)))),
             75..88 => {
                 let release = self.release(cx);
                 if cx.rng.chance(1, 2) {
@@ -186,27 +191,27 @@ impl Locker {
                 } else {
                     self.held = Some(Held { stale: true, ..held });
                 }
-                LaneAction::Ask(Request::Var(release))
+                ChannelAction::Ask(Request::Var(release))
             }
             88..94 => {
                 self.held = None;
-                LaneAction::Sleep(cx.rng.jitter(held.ttl))
+                ChannelAction::Sleep(cx.rng.jitter(held.ttl))
             }
             _ => {
                 self.held = Some(Held { stale: true, ..held });
-                LaneAction::Sleep(2 * held.ttl + cx.rng.jitter(Duration::from_secs(8)))
+                ChannelAction::Sleep(2 * held.ttl + cx.rng.jitter(Duration::from_secs(8)))
             }
         }
     }
 
-    fn acquire(&mut self, cx: &mut SimContext) -> LaneAction {
+    fn acquire(&mut self, cx: &mut SimContext) -> ChannelAction {
         self.lock_id = cx.rng.uuid();
         let ttl = Duration::from_secs(pick(cx, &[2, 3, 5]));
         let delay = Duration::from_millis(pick(cx, &[1, 1000, 2500]));
         let wait = Duration::from_secs(pick(cx, &[0, 0, 6, 20]));
         let lock_id = self.lock_id.clone();
         let acquire = VarWrite { lock_id, ttl, delay, wait, ..write(cx, VarOpKind::LockAcquire, self.path) };
-        LaneAction::Ask(Request::Var(VarRequest::Apply(acquire)))
+        ChannelAction::Ask(Request::Var(VarRequest::Apply(acquire)))
     }
 
     fn release(&self, cx: &mut SimContext) -> VarRequest {

@@ -8,7 +8,7 @@ use crate::wire::msgpack::Msg;
 
 /// Chooses a rotation, or the removal of any older key, whether or not it is still in use.
 pub(super) fn next(cx: &mut SimContext) -> KeyRequest {
-    let state = cx.truth.replay_to(cx.truth.last());
+    let state = cx.oracle.replay_to(cx.oracle.last());
     let older = state.signing_keys().split_last().map_or(&[][..], |(_, older)| older);
     match older.get(cx.rng.below(older.len() as u64 + 1) as usize) {
         Some(key) => KeyRequest::Remove(key.key_id.clone()),

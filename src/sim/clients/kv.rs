@@ -19,7 +19,7 @@ use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::{Patch, patched};
 
 use super::requests::{nanos, options, write_request};
-use super::workload::{LaneAction, pick};
+use super::workload::{ChannelAction, pick};
 
 /// The keys that sessions hold. Only a session's end deletes one, since anybody's deletion would break the lock.
 const LOCK_KEYS: [&str; 2] = ["lock/a", "lock/b"];
@@ -210,20 +210,22 @@ impl KvRole {
     }
 
     /// Chooses the next action.
-    pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(super) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         let (session, seen) = match self {
-            KvRole::Watcher { key, seen } => return LaneAction::Ask(Request::Kv(KvRequest::Read { key, min: *seen })),
+            KvRole::Watcher { key, seen } => {
+                return ChannelAction::Ask(Request::Kv(KvRequest::Read { key, min: *seen }));
+            }
             KvRole::Writer { seen } => {
                 let verb = pick(cx, &[KvVerb::Set, KvVerb::Set, KvVerb::Cas, KvVerb::Delete, KvVerb::DeleteCas]);
                 let (key, index) = (pick(cx, &DATA_KEYS), pick(cx, &[0, *seen]));
                 let flags = if verb.writes() { cx.nonce() } else { 0 };
                 let write = KvWrite { verb, key, flags, index, session: String::new() };
-                return LaneAction::Ask(Request::Kv(KvRequest::Write(vec![write])));
+                return ChannelAction::Ask(Request::Kv(KvRequest::Write(vec![write])));
             }
             KvRole::Holder { session, seen, acquired } => {
                 if let Some((key, min)) = acquired.take().filter(|_| cx.rng.chance(1, 2)) {
                     let needs_no_leader = cx.fault(Mutant::KvSilentGuard, 100);
-                    return LaneAction::Ask(Request::Kv(KvRequest::Guard { key, min, needs_no_leader }));
+                    return ChannelAction::Ask(Request::Kv(KvRequest::Guard { key, min, needs_no_leader }));
                 }
                 (session, *seen)
             }
@@ -231,7 +233,7 @@ impl KvRole {
         let Some(id) = session.clone() else {
             let (ttl, delay) = (Duration::from_secs(2 + cx.rng.below(2)), Duration::from_secs(cx.rng.below(3)));
             let create = KvRequest::Create { nonce: cx.nonce(), ttl, lock_delay: delay, deletes: cx.rng.chance(1, 2) };
-            return LaneAction::Ask(Request::Kv(create));
+            return ChannelAction::Ask(Request::Kv(create));
         };
         let (lock, data, nonce) = (pick(cx, &LOCK_KEYS), pick(cx, &DATA_KEYS), cx.nonce());
         let op = |verb: KvVerb, key| KvWrite {
@@ -256,13 +258,13 @@ impl KvRole {
             79..81 => KvRequest::Write(vec![op(KvVerb::DeleteTree, "data/")]),
             81..94 => KvRequest::Read { key: pick(cx, &["data/a", "data/a", "data/", "lock/"]), min: 0 },
             94..96 => KvRequest::Destroy(id.clone()),
-            _ => return LaneAction::Sleep(cx.rng.jitter(Duration::from_secs(10))),
+            _ => return ChannelAction::Sleep(cx.rng.jitter(Duration::from_secs(10))),
         };
         // An unanswered release or destruction may arrive at any later time, so the session is not used again.
         if request.gives_up().is_some() {
             *session = None;
         }
-        LaneAction::Ask(Request::Kv(request))
+        ChannelAction::Ask(Request::Kv(request))
     }
 
     /// Handles an outcome. Returns the delay before the next action.

@@ -20,7 +20,7 @@ use super::logins::{LoginRequest, ROOT};
 use super::{keys, sessions, variables};
 use crate::sim::context::FleetNode;
 use crate::sim::history::{NodeNumber, Reply, Request, Seen};
-use crate::sim::host::site::server_id;
+use crate::sim::host::machine::server_id;
 use crate::sim::options::REGION;
 
 /// The metadata key, or event message prefix, that carries a write's nonce.
@@ -112,7 +112,7 @@ pub(crate) fn request(request: &Request, fleet: &[FleetNode], has_acls: bool) ->
             ("Operator.TransferLeadershipToPeer", request.to_bytes())
         }
         Request::Key(request) => keys::request(request, write),
-        Request::Remove { site: host } => {
+        Request::Remove { host } => {
             let request = RaftPeerByIdRequest { id: server_id(*host), write };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
         }

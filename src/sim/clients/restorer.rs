@@ -16,8 +16,8 @@ const MAX_UNDONE: u64 = 80;
 
 /// Returns the argument and the frames that restore a recent state.
 fn upload(cx: &mut SimContext) -> Vec<u8> {
-    let last = cx.truth.last();
-    let state = cx.truth.replay_to(last - cx.rng.below(last.min(MAX_UNDONE) + 1));
+    let last = cx.oracle.last();
+    let state = cx.oracle.replay_to(last - cx.rng.below(last.min(MAX_UNDONE) + 1));
     let meta = Meta { index: state.api_index().0, ..Meta::default() };
     let pieces = archive::write(meta, || snapshot::write(&state)).map(|archive| archive.pieces).unwrap_or_default();
     let eof = StreamError { message: "EOF".to_owned(), code: None };
@@ -32,24 +32,24 @@ fn upload(cx: &mut SimContext) -> Vec<u8> {
 
 impl Client {
     /// Starts a restore on the client's only lane.
-    pub(super) fn restore(&mut self, cx: &mut SimContext, lane: usize) {
+    pub(super) fn restore(&mut self, cx: &mut SimContext, channel: usize) {
         self.dial(cx);
         let (bytes, now) = (upload(cx), cx.now);
         let Some(connection) = &mut self.connection else { return };
         let Some(stream) = connection.transport.open_streaming(now, "Operator.SnapshotRestore", &bytes) else {
             self.hang_up(cx);
-            return self.act_after(cx, lane, Duration::from_millis(100));
+            return self.act_after(cx, channel, Duration::from_millis(100));
         };
-        if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(InFlight::Restore { stream, acked: false });
+        if let Some(channel) = self.channels.get_mut(channel) {
+            channel.busy = Some(InFlight::Restore { stream, acked: false });
         }
         self.flush(cx);
     }
 
     /// Reads the acknowledgement and the result of a restore. The log shows the checkers what it did.
-    pub(super) fn on_restored(&mut self, cx: &mut SimContext, lane: usize) {
+    pub(super) fn on_restored(&mut self, cx: &mut SimContext, channel: usize) {
         loop {
-            let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
+            let (Some(connection), Some(held)) = (&mut self.connection, self.channels.get_mut(channel)) else { return };
             let Some(InFlight::Restore { stream, acked }) = &mut held.busy else { return };
             let value = match connection.transport.take_value(*stream) {
                 Ok(None) => return,

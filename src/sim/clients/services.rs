@@ -16,7 +16,7 @@ use crate::wire::msgpack::{self, Msg};
 
 use super::catalog::CatalogRequest;
 use super::requests::options;
-use super::workload::{LaneAction, pick};
+use super::workload::{ChannelAction, pick};
 
 /// A request about services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,27 +136,27 @@ impl ServiceRole {
         SERVICES.into_iter().map(Some).chain([None]).map(|name| ServiceRole::Watcher { name, seen: 0 })
     }
 
-    pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(super) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         let read = |name, min, seconds: u64| {
             Request::Service(ServiceRequest::Read { name, min, wait_nanos: seconds * 1_000_000_000 })
         };
         let target = match self {
             ServiceRole::Watcher { name, seen } => {
-                return LaneAction::Ask(read(*name, *seen, 2 + cx.rng.below(19)));
+                return ChannelAction::Ask(read(*name, *seen, 2 + cx.rng.below(19)));
             }
             ServiceRole::Catalog => {
-                return LaneAction::Ask(Request::Service(ServiceRequest::Catalog(CatalogRequest::next(cx))));
+                return ChannelAction::Ask(Request::Service(ServiceRequest::Catalog(CatalogRequest::next(cx))));
             }
             ServiceRole::Operator(target) => target,
         };
         if let Some(id) = target.take().filter(|_| cx.history.machines.has_restores) {
-            return LaneAction::Ask(Request::Service(ServiceRequest::Delete(id)));
+            return ChannelAction::Ask(Request::Service(ServiceRequest::Delete(id)));
         }
         let machine = 1 + cx.rng.below(cx.options.agents.saturating_sub(1).max(1) as u64) as usize;
         let Some(node) = cx.history.machines.all.get(machine).map(|machine| machine.node) else {
-            return LaneAction::Sleep(cx.options.busy);
+            return ChannelAction::Sleep(cx.options.busy);
         };
-        LaneAction::Ask(match cx.rng.below(12) {
+        ChannelAction::Ask(match cx.rng.below(12) {
             0..3 => Request::Drain { node, nonce: cx.nonce() },
             3..5 => Request::EndDrain { node, mark: cx.rng.chance(1, 2), nonce: cx.nonce() },
             5..9 => Request::Eligibility { node, eligible: cx.rng.chance(3, 4) },

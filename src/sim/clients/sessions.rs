@@ -16,7 +16,7 @@ use crate::wire::patch::{Patch, patched};
 use super::keepers::write;
 use super::requests::{nanos, write_request};
 use super::variables::{self, FIRST_LOCK, VarRequest};
-use super::workload::LaneAction;
+use super::workload::ChannelAction;
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::sim::mutants::fault::Mutant;
@@ -190,7 +190,7 @@ pub(crate) enum SessionRole {
 
 impl SessionRole {
     /// Chooses the next action.
-    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         match self {
             SessionRole::Keep { of } => keep(cx, *of),
             SessionRole::Write { of, pending } => next_write(cx, *of, pending),
@@ -226,23 +226,23 @@ fn is_over(text: &str) -> bool {
     Class::of_text(text) == Class::SessionExpired
 }
 
-fn keep(cx: &mut SimContext, of: usize) -> LaneAction {
+fn keep(cx: &mut SimContext, of: usize) -> ChannelAction {
     let (now, draw, many) = (cx.now, cx.rng.below(100), cx.rng.below(4));
-    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+    let Some(holder) = cx.holders.get_mut(of) else { return ChannelAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
-        return LaneAction::Sleep(left);
+        return ChannelAction::Sleep(left);
     }
     let ttl = holder.ttl;
     let Some((id, key)) = holder.place.clone() else {
-        return LaneAction::Ask(Request::Session(SessionOp::Open { ttl }));
+        return ChannelAction::Ask(Request::Session(SessionOp::Open { ttl }));
     };
     match draw {
-        0..4 => LaneAction::Ask(Request::Session(SessionOp::Close { id, key })),
+        0..4 => ChannelAction::Ask(Request::Session(SessionOp::Close { id, key })),
         4..12 => {
             holder.silent_until = now + ttl * (u32::try_from(many).unwrap_or(0) + 1);
-            LaneAction::Sleep(ttl)
+            ChannelAction::Sleep(ttl)
         }
-        _ => LaneAction::Ask(Request::Session(SessionOp::KeepAlive { id, key })),
+        _ => ChannelAction::Ask(Request::Session(SessionOp::KeepAlive { id, key })),
     }
 }
 
@@ -264,11 +264,11 @@ fn a_write(cx: &mut SimContext) -> VarRequest {
     VarRequest::Apply(one(cx, path))
 }
 
-fn next_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>) -> LaneAction {
+fn next_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>) -> ChannelAction {
     let now = cx.now;
-    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+    let Some(holder) = cx.holders.get_mut(of) else { return ChannelAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
-        return LaneAction::Sleep(left);
+        return ChannelAction::Sleep(left);
     }
     // The outcome of a write in an ended session stays unknown (R2.28).
     pending.take_if(|(stamped, _)| !holder.is_in(stamped.stamp.id));
@@ -279,18 +279,18 @@ fn next_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, boo
         {
             stamped.stamp = stamp;
         }
-        return LaneAction::Ask(Request::Stamped(stamped.clone()));
+        return ChannelAction::Ask(Request::Stamped(stamped.clone()));
     }
     if holder.place.is_none() {
-        return LaneAction::Sleep(LOOKS);
+        return ChannelAction::Sleep(LOOKS);
     }
     let write = a_write(cx);
-    let Some(holder) = cx.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
-    let Some(stamp) = holder.stamp() else { return LaneAction::Sleep(LOOKS) };
+    let Some(holder) = cx.holders.get_mut(of) else { return ChannelAction::Sleep(LOOKS) };
+    let Some(stamp) = holder.stamp() else { return ChannelAction::Sleep(LOOKS) };
     let stamped = Stamped { stamp, write, stranger: false };
     holder.sending(&stamped);
     *pending = Some((stamped.clone(), false));
-    LaneAction::Ask(Request::Stamped(stamped))
+    ChannelAction::Ask(Request::Stamped(stamped))
 }
 
 fn learn_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>, outcome: &Outcome) {
@@ -316,12 +316,12 @@ fn learn_write(cx: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bo
     }
 }
 
-fn echo(cx: &mut SimContext) -> LaneAction {
+fn echo(cx: &mut SimContext) -> ChannelAction {
     let of = cx.rng.below(cx.holders.len().max(1) as u64) as usize;
     let (nth, is_stranger, ahead) = (cx.rng.below(SENT_KEPT as u64) as usize, cx.rng.chance(1, 4), cx.rng.below(3));
     let wait = cx.rng.jitter(Duration::from_secs(1));
     let Some(mut stamped) = cx.holders.get(of).and_then(|holder| holder.sent.get(nth)).cloned() else {
-        return LaneAction::Sleep(wait);
+        return ChannelAction::Sleep(wait);
     };
     if is_stranger {
         stamped.stranger = true;
@@ -333,5 +333,5 @@ fn echo(cx: &mut SimContext) -> LaneAction {
             stamped.stamp.key = SessionKey([key, key].concat());
         }
     }
-    LaneAction::Ask(Request::Stamped(stamped))
+    ChannelAction::Ask(Request::Stamped(stamped))
 }

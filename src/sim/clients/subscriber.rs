@@ -17,7 +17,7 @@ impl Client {
     pub(super) fn subscribe(
         &mut self,
         cx: &mut SimContext,
-        lane: usize,
+        channel: usize,
         node: Option<usize>,
         of_services: bool,
         from: i64,
@@ -30,13 +30,13 @@ impl Client {
         let Some(connection) = &mut self.connection else { return };
         let Some(stream) = connection.transport.open_streaming(now, "Event.Stream", &argument) else {
             self.hang_up(cx);
-            return self.act_after(cx, lane, Duration::from_millis(100));
+            return self.act_after(cx, channel, Duration::from_millis(100));
         };
-        let life = cx.life_at(self.host);
+        let incarnation = cx.incarnation_at(self.host);
         let subscription = cx.history.subscriptions.len();
         cx.history.subscriptions.push(Subscription {
             client: self.number,
-            life,
+            incarnation,
             node,
             of_services,
             from,
@@ -46,16 +46,16 @@ impl Client {
             ended: None,
             whole: false,
         });
-        if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(InFlight::Events { subscription, stream, acked: false });
+        if let Some(channel) = self.channels.get_mut(channel) {
+            channel.busy = Some(InFlight::Events { subscription, stream, acked: false });
         }
         self.flush(cx);
     }
 
     /// Decodes and records the messages received on a lane's event stream.
-    pub(super) fn on_events(&mut self, cx: &mut SimContext, lane: usize) {
+    pub(super) fn on_events(&mut self, cx: &mut SimContext, channel: usize) {
         loop {
-            let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
+            let (Some(connection), Some(held)) = (&mut self.connection, self.channels.get_mut(channel)) else { return };
             let Some(InFlight::Events { subscription, stream, acked }) = &mut held.busy else { return };
             let value = match connection.transport.take_value(*stream) {
                 Ok(None) => return,

@@ -300,14 +300,14 @@ fn nonce_in(items: &BTreeMap<String, String>) -> u64 {
 }
 
 /// Returns the simulation's keyring for one key, whose secret is its ID.
-pub(crate) fn sealer(key_id: &str) -> Option<VariableCipher> {
+pub(crate) fn cipher(key_id: &str) -> Option<VariableCipher> {
     VariableCipher::new(vec![EncryptionKey::derive(key_id, key_id.as_bytes()).ok()?], key_id)
 }
 
 /// The nonce in the items of an entry; 0 for no items.
-pub(crate) fn sealed_nonce(path: &str, encrypted: Option<&EncryptedItems>) -> Option<u64> {
+pub(crate) fn encrypted_nonce(path: &str, encrypted: Option<&EncryptedItems>) -> Option<u64> {
     let Some(encrypted) = encrypted else { return Some(0) };
-    let plain = sealer(&encrypted.key_id)?.open(NAMESPACE, path, encrypted).ok()?;
+    let plain = cipher(&encrypted.key_id)?.open(NAMESPACE, path, encrypted).ok()?;
     let items: BTreeMap<String, String> = Msg::from_bytes(&plain).ok()?;
     Some(nonce_in(&items))
 }

@@ -91,7 +91,7 @@ const ADMINISTRATOR_LOOKS: Duration = Duration::from_millis(100);
 
 /// The next action of a lane.
 #[derive(Clone, Debug)]
-pub(crate) enum LaneAction {
+pub(crate) enum ChannelAction {
     /// Makes a call.
     Ask(Request),
     /// Opens an event stream.
@@ -118,18 +118,18 @@ pub(super) fn pick<T: Copy>(cx: &mut SimContext, from: &[T]) -> T {
 
 impl Role {
     /// Chooses the next action.
-    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> ChannelAction {
         match self {
             Role::Agent { node, registered, .. } => {
                 let node = *node;
                 if !*registered {
-                    return LaneAction::Ask(Request::Register { node, nonce: cx.nonce() });
+                    return ChannelAction::Ask(Request::Register { node, nonce: cx.nonce() });
                 }
                 match cx.rng.below(100) {
-                    0..80 => LaneAction::Ask(Request::Status { node, status: NodeStatus::Ready }),
-                    80..91 => LaneAction::Ask(Request::Emit { node, nonce: cx.nonce() }),
-                    91..96 => LaneAction::Ask(Request::Register { node, nonce: cx.nonce() }),
-                    _ => LaneAction::Sleep(cx.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
+                    0..80 => ChannelAction::Ask(Request::Status { node, status: NodeStatus::Ready }),
+                    80..91 => ChannelAction::Ask(Request::Emit { node, nonce: cx.nonce() }),
+                    91..96 => ChannelAction::Ask(Request::Register { node, nonce: cx.nonce() }),
+                    _ => ChannelAction::Sleep(cx.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
                 }
             }
             Role::Operator => operator(cx),
@@ -141,33 +141,33 @@ impl Role {
                     _ => *seen,
                 };
                 match *node {
-                    Some(node) => LaneAction::Ask(Request::Get { node, min, wait_nanos }),
-                    None => LaneAction::Ask(Request::List { prefix: String::new(), min, wait_nanos }),
+                    Some(node) => ChannelAction::Ask(Request::Get { node, min, wait_nanos }),
+                    None => ChannelAction::Ask(Request::List { prefix: String::new(), min, wait_nanos }),
                 }
             }
-            Role::Subscriber { node, from } => LaneAction::Subscribe { node: *node, from: *from },
+            Role::Subscriber { node, from } => ChannelAction::Subscribe { node: *node, from: *from },
             Role::Registrar { node } => match cx.fleet.get(*node) {
-                Some(_) => LaneAction::Ask(Request::Register { node: *node, nonce: cx.nonce() }),
-                None => LaneAction::Sleep(cx.options.busy),
+                Some(_) => ChannelAction::Ask(Request::Register { node: *node, nonce: cx.nonce() }),
+                None => ChannelAction::Sleep(cx.options.busy),
             },
             Role::Keeper(keeper) => keeper.next(cx),
             Role::Hoarder(hoarder) => hoarder.next(cx),
             Role::Follower(follower) => follower.next(cx),
             Role::Locker(locker) => locker.next(cx),
-            Role::Noise => LaneAction::Noise,
-            Role::KeyOperator => LaneAction::Ask(Request::Key(super::keys::next(cx))),
+            Role::Noise => ChannelAction::Noise,
+            Role::KeyOperator => ChannelAction::Ask(Request::Key(super::keys::next(cx))),
             Role::Restorer(has_paused) => match std::mem::replace(has_paused, !*has_paused) {
-                true => LaneAction::Restore,
-                false => LaneAction::Sleep(cx.rng.jitter(Duration::from_secs(20))),
+                true => ChannelAction::Restore,
+                false => ChannelAction::Sleep(cx.rng.jitter(Duration::from_secs(20))),
             },
-            Role::JobRunner(runner) => LaneAction::Ask(Request::Login(runner.next(cx))),
+            Role::JobRunner(runner) => ChannelAction::Ask(Request::Login(runner.next(cx))),
             Role::Once(once) => once.next(cx),
             Role::Kv(role) => role.next(cx),
             Role::Service(role) => role.next(cx),
-            Role::ServiceSubscriber { from } => LaneAction::SubscribeToServices(*from),
+            Role::ServiceSubscriber { from } => ChannelAction::SubscribeToServices(*from),
             Role::Administrator(administrator) => match administrator.asks.front() {
-                Some(request) => LaneAction::Ask(request.clone()),
-                None => LaneAction::Sleep(ADMINISTRATOR_LOOKS),
+                Some(request) => ChannelAction::Ask(request.clone()),
+                None => ChannelAction::Sleep(ADMINISTRATOR_LOOKS),
             },
         }
     }
@@ -240,9 +240,9 @@ impl Role {
     }
 }
 
-fn operator(cx: &mut SimContext) -> LaneAction {
+fn operator(cx: &mut SimContext) -> ChannelAction {
     let node = cx.rng.below(cx.options.nodes as u64) as usize;
-    LaneAction::Ask(match cx.rng.below(100) {
+    ChannelAction::Ask(match cx.rng.below(100) {
         0..12 => Request::Drain { node, nonce: cx.nonce() },
         12..22 => Request::EndDrain { node, mark: cx.rng.chance(1, 2), nonce: cx.nonce() },
         22..37 => Request::Eligibility { node, eligible: cx.rng.chance(1, 2) },

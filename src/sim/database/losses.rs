@@ -7,7 +7,7 @@ use crate::consensus::Input;
 use crate::consensus::lease::history::{Memory, Position, floor_after_loss};
 use crate::consensus::lease::io::{Input as LeaseInput, Output as LeaseOutput};
 use crate::sim::context::SimContext;
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 use crate::sim::mutants::fault::Mutant;
 use crate::wire::raft::Timeline;
 
@@ -81,7 +81,7 @@ impl SimContext {
     fn raise_floor(&mut self, lost: u64) {
         if !self.fault(Mutant::ReuseIndexes, 100) {
             // The database's clock is that of no host.
-            let micros = self.wall(self.sites.len()).unix_nanos().unsigned_abs() / 1_000;
+            let micros = self.wall(self.hosts.len()).unix_nanos().unsigned_abs() / 1_000;
             self.database.losses.floor = self.database.losses.floor.max(floor_after_loss(micros, lost));
         }
     }
@@ -97,7 +97,7 @@ impl SimContext {
         }
         self.inject("ends of the log lost");
         self.record_fault(Duration::from_secs(10));
-        self.truth.truncate(last);
+        self.oracle.truncate(last);
         let database = &mut self.database;
         let lost = database.kept.split_off(&(last + 1));
         database.log = database.kept.clone();

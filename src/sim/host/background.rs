@@ -13,8 +13,8 @@ use crate::state::snapshot;
 use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::disk::snapshot_bytes;
+use super::machine::address;
 use super::process::Process;
-use super::site::address;
 use super::sockets::Socket;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::mutants::fault::Mutant;
@@ -73,8 +73,8 @@ impl Process {
                 self.after_sync(cx, BackgroundOp::Cluster(file));
             }
             ClusterOutput::KeepSecret(file) => {
-                let wait = cx.site(self.site).sync_time;
-                cx.after(wait, Event::Process(self.life, ProcessEvent::Done(BackgroundOp::Secret(file))));
+                let wait = cx.host(self.host).sync_time;
+                cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Done(BackgroundOp::Secret(file))));
             }
             ClusterOutput::ReadSnapshot { ticket, state, from } => {
                 let chunks = chunks(&state, cx.options.chunk_bytes);
@@ -97,7 +97,7 @@ impl Process {
             ClusterOutput::ReadKeys(ids) => self.after_a_while(cx, BackgroundOp::ReadKeys(ids)),
             ClusterOutput::PutBackKeys(key_ids) => {
                 for key_id in key_ids {
-                    let host = cx.site(self.site);
+                    let host = cx.host(self.host);
                     if let Some(seed) = host.deleted_keys.remove(&key_id) {
                         host.signing_keys.insert(key_id, seed);
                         cx.inject("keys put back");
@@ -118,9 +118,9 @@ impl Process {
         if cx.fault(Mutant::DeleteOtherKeys, 100) {
             let state = self.current_state.load();
             let newest = state.signing_keys().last().map(|key| &key.key_id);
-            cx.site(self.site).signing_keys.retain(|other, _| Some(other) == newest);
+            cx.host(self.host).signing_keys.retain(|other, _| Some(other) == newest);
         }
-        let host = cx.site(self.site);
+        let host = cx.host(self.host);
         host.deleted_keys.extend(host.signing_keys.remove_entry(key_id));
     }
 
@@ -130,24 +130,24 @@ impl Process {
 
     fn after_a_while(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
         let wait = cx.a_while(cx.options.thread_delay);
-        cx.after(wait, Event::Process(self.life, ProcessEvent::Done(operation)));
+        cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Done(operation)));
     }
 
     fn after_sync(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
-        let wait = cx.site(self.site).sync_time + cx.a_while(Duration::from_millis(50));
-        cx.after(wait, Event::Process(self.life, ProcessEvent::Done(operation)));
+        let wait = cx.host(self.host).sync_time + cx.a_while(Duration::from_millis(50));
+        cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Done(operation)));
     }
 
     /// Completes a background operation. Its writes reach the disk only at this point.
     pub(super) fn complete_background(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
         let input = match operation {
             BackgroundOp::Cluster(file) => {
-                cx.note(&format!("server {} keeps {file:?}", self.site));
-                cx.site(self.site).cluster = file;
+                cx.note(&format!("server {} keeps {file:?}", self.host));
+                cx.host(self.host).cluster = file;
                 Input::ClusterKept
             }
             BackgroundOp::Secret(file) => {
-                cx.site(self.site).secret = file;
+                cx.host(self.host).secret = file;
                 Input::SecretKept
             }
             BackgroundOp::SyncAudit(ticket) => {
@@ -166,8 +166,8 @@ impl Process {
                 let result = read.map(|state| Arc::new(self.cluster_mutants.snapshot(cx, state)));
                 Input::SnapshotWhole { ticket, result }
             }
-            BackgroundOp::ReadKeys(ids) => cx.site(self.site).read_keys(ids),
-            BackgroundOp::KeepKey(key_id, secret) => cx.site(self.site).keep_key(key_id, &secret),
+            BackgroundOp::ReadKeys(ids) => cx.host(self.host).read_keys(ids),
+            BackgroundOp::KeepKey(key_id, secret) => cx.host(self.host).keep_key(key_id, &secret),
         };
         self.feed(cx, input);
     }
@@ -176,25 +176,25 @@ impl Process {
 
     fn send_to_consensus(&mut self, cx: &mut SimContext, inputs: Vec<consensus::Input>) {
         let mut inputs = inputs;
-        self.cluster_mutants.inputs(cx, self.site, &mut inputs);
+        self.cluster_mutants.inputs(cx, self.host, &mut inputs);
         for input in &inputs {
             if let consensus::Input::Raft(raft::Input::Bootstrap(voters)) = input {
                 cx.watch_bootstrap(voters);
             }
         }
-        cx.trace.step("lane", &[self.site as u64, inputs.len() as u64]);
-        self.writer.channels.send_inputs(cx, self.life, inputs);
+        cx.trace.step("lane", &[self.host as u64, inputs.len() as u64]);
+        self.writer.channels.send_inputs(cx, self.incarnation, inputs);
     }
 
     // Connections to other servers.
 
     fn dial(&mut self, cx: &mut SimContext, ticket: u64, to: &str, timeout: Duration) {
-        cx.trace.step("dial", &[self.site as u64, ticket]);
+        cx.trace.step("dial", &[self.host as u64, ticket]);
         match cx.resolve(to) {
             Some(host) => {
-                let link = cx.dial(Party::Site(self.site), host, LinkFailure::default());
+                let link = cx.dial(Party::Host(self.host), host, LinkFailure::default());
                 self.background.dials.insert(link, (ticket, cx.address_number(host)));
-                cx.after(timeout, Event::Process(self.life, ProcessEvent::DialTimeout(link)));
+                cx.after(timeout, Event::Process(self.incarnation, ProcessEvent::DialTimeout(link)));
             }
             None => self.follow_ups.push_back(dial_failed(ticket, to, "no route to host")),
         }

@@ -25,18 +25,18 @@ impl Channels {
         self.commands.len() + self.commands_in_flight
     }
 
-    /// Sends inputs to the consensus thread of the process `life`.
-    pub(super) fn send_inputs(&mut self, cx: &mut SimContext, life: usize, inputs: Vec<Input>) {
+    /// Sends inputs to the consensus thread of the process `incarnation`.
+    pub(super) fn send_inputs(&mut self, cx: &mut SimContext, incarnation: usize, inputs: Vec<Input>) {
         let wait = cx.a_while(cx.options.thread_delay);
         self.last_input_at = (cx.now + wait).max(self.last_input_at);
-        cx.queue.push(self.last_input_at, Event::Process(life, ProcessEvent::Lane(inputs)));
+        cx.queue.push(self.last_input_at, Event::Process(incarnation, ProcessEvent::Channel(inputs)));
     }
 
-    /// Returns a function that sends proposals to the consensus thread of the process `life`.
+    /// Returns a function that sends proposals to the consensus thread of the process `incarnation`.
     pub(super) fn sender(
         &mut self,
         cx: &mut SimContext,
-        life: usize,
+        incarnation: usize,
     ) -> impl FnMut(Instant, Vec<Proposal>) -> SendResult {
         move |since, proposals| {
             if self.command_count() >= cx.options.commands_max {
@@ -45,7 +45,7 @@ impl Channels {
             let wait = cx.a_while(cx.options.thread_delay);
             self.last_command_at = (cx.now + wait).max(self.last_command_at).max(self.last_input_at);
             self.commands_in_flight += 1;
-            cx.queue.push(self.last_command_at, Event::Process(life, ProcessEvent::Commands(since, proposals)));
+            cx.queue.push(self.last_command_at, Event::Process(incarnation, ProcessEvent::Commands(since, proposals)));
             Ok(())
         }
     }

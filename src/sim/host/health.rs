@@ -32,9 +32,9 @@ impl Process {
             cx.faults_done += 1;
             return;
         }
-        let Some(life) = cx.history.lives.get_mut(self.life) else { return };
-        match (is_unwell, life.unwell.last_mut().filter(|(_, to)| to.is_none())) {
-            (true, None) => life.unwell.push((cx.now, None)),
+        let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation) else { return };
+        match (is_unwell, incarnation.unwell.last_mut().filter(|(_, to)| to.is_none())) {
+            (true, None) => incarnation.unwell.push((cx.now, None)),
             (false, Some((_, to))) => *to = Some(cx.now),
             _ => {}
         }

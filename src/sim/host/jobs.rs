@@ -28,14 +28,14 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// Queues a job. If the queue is simulated as full, returns its ID with the outcome `Overloaded`.
-    pub(crate) fn take(&mut self, cx: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
+    pub(crate) fn take(&mut self, cx: &mut SimContext, incarnation: usize, job: Job) -> Option<(CallId, JobOutcome)> {
         if cx.rng.chance(cx.options.pool_full, 100) {
             return Some((job.id, JobOutcome::Overloaded));
         }
         self.next += 1;
         self.waiting.insert(self.next, job);
         let wait = cx.a_while(cx.options.thread_delay);
-        cx.after(wait, Event::Process(life, ProcessEvent::RunJob(self.next)));
+        cx.after(wait, Event::Process(incarnation, ProcessEvent::RunJob(self.next)));
         None
     }
 
@@ -53,10 +53,10 @@ impl Jobs {
     }
 
     /// Runs a queued job and schedules the delivery of its outcome.
-    pub(crate) fn run(&mut self, cx: &mut SimContext, life: usize, key: u64, current_state: &ArcSwap<State>) {
+    pub(crate) fn run(&mut self, cx: &mut SimContext, incarnation: usize, key: u64, current_state: &ArcSwap<State>) {
         let Some(job) = self.waiting.remove(&key) else { return };
         let mut state = current_state.load_full();
-        if cx.fault(Mutant::OldRoot, 30)
+        if cx.fault(Mutant::OldState, 30)
             && let Some(old) = self.old_states.front()
         {
             state = Arc::clone(old);
@@ -73,7 +73,7 @@ impl Jobs {
                     return;
                 }
                 Some((other_id, other)) => {
-                    self.send_outcome(cx, life, id, other);
+                    self.send_outcome(cx, incarnation, id, other);
                     (id, outcome) = (other_id, outcome);
                 }
             }
@@ -81,11 +81,11 @@ impl Jobs {
         if let JobOutcome::Panicked(text) = &mut outcome {
             cx.wrong(format!("a handler panicked: {text}"));
         }
-        self.send_outcome(cx, life, id, outcome);
+        self.send_outcome(cx, incarnation, id, outcome);
     }
 
-    fn send_outcome(&mut self, cx: &mut SimContext, life: usize, job: CallId, outcome: JobOutcome) {
+    fn send_outcome(&mut self, cx: &mut SimContext, incarnation: usize, job: CallId, outcome: JobOutcome) {
         let wait = cx.a_while(cx.options.thread_delay);
-        cx.after(wait, Event::Process(life, ProcessEvent::Ran(job, Box::new(outcome))));
+        cx.after(wait, Event::Process(incarnation, ProcessEvent::Ran(job, Box::new(outcome))));
     }
 }

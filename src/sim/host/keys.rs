@@ -10,7 +10,7 @@ use crate::base::rng::Rng;
 use crate::server::io::Input;
 use crate::wire::raft::KeyFile;
 
-use super::site::Host;
+use super::machine::Host;
 
 impl Host {
     /// Loads the keys, with the `wanted` one as the signing key. Makes a key if there is none, or a `fresh` one is asked for.
@@ -35,7 +35,7 @@ impl Host {
         });
         let signer = Signer::new(&id, &pkcs8(keys.get(&id)?)?).ok()?;
         let derived = keys.keys().filter_map(|id| EncryptionKey::derive(id, id.as_bytes()).ok());
-        Some(Input::Keys { signer: Arc::new(signer), sealer: Arc::new(VariableCipher::new(derived.collect(), &id)?) })
+        Some(Input::Keys { signer: Arc::new(signer), cipher: Arc::new(VariableCipher::new(derived.collect(), &id)?) })
     }
 
     pub(in crate::sim) fn read_keys(&self, ids: Vec<String>) -> Input<'static> {

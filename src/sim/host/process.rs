@@ -25,7 +25,7 @@ use crate::wire::entry::Command;
 
 use super::background::PendingIo;
 use super::jobs::Jobs;
-use super::site::{HostNumber, replica_id, server_id};
+use super::machine::{HostNumber, replica_id, server_id};
 use super::sockets::Socket;
 use super::writer::ConsensusThread;
 use crate::sim::agents::registrants::LocalCall;
@@ -49,9 +49,9 @@ const STATS_EVERY: Duration = Duration::from_secs(10);
 /// A simulated server or relay process.
 pub struct Process {
     /// Number of this process among all processes, from 0.
-    pub(crate) life: usize,
+    pub(crate) incarnation: usize,
     /// The host that the process runs on.
-    pub(crate) site: HostNumber,
+    pub(crate) host: HostNumber,
     /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
     pub(in crate::sim) current_state: Arc<ArcSwap<State>>,
@@ -98,10 +98,10 @@ impl Process {
     ///
     /// # Errors
     /// Fails if the recovered data is invalid or differs from what was written.
-    pub fn start(cx: &mut SimContext, host: HostNumber, life: usize) -> Result<Process, String> {
-        let mut recovered = cx.site(host).disk.recover()?;
-        cx.site(host).log.recover(&recovered)?;
-        cx.truth.check_snapshot(&recovered)?;
+    pub fn start(cx: &mut SimContext, host: HostNumber, incarnation: usize) -> Result<Process, String> {
+        let mut recovered = cx.host(host).disk.recover()?;
+        cx.host(host).log.recover(&recovered)?;
+        cx.oracle.check_snapshot(&recovered)?;
         let seed = cx.rng.next_u64();
         // Every other start treats its log as a long one.
         if seed.is_multiple_of(2) {
@@ -116,16 +116,21 @@ impl Process {
         let mut writer = ConsensusThread::new(&cx.options, identity, seed, recovered, began)?;
         writer.channels.inputs.extend(cx.recall(host).map(|input| vec![input]));
         let current_state = Arc::new(ArcSwap::from(writer.replica_state()));
-        let cluster = cx.site(host).cluster.clone();
-        let secrets = ClusterSecrets { kept: cx.site(host).secret.clone(), ..cx.options.belonging() };
+        let cluster = cx.host(host).cluster.clone();
+        let secrets = ClusterSecrets { kept: cx.host(host).secret.clone(), ..cx.options.cluster_secrets() };
         let (server_id, replica) = (server_id(identity), cx.options.replica_id(identity));
-        let settings = Settings { belonging: secrets, server_id, replica, ..cx.options.settings(host, life, cluster) };
+        let settings = Settings {
+            cluster_secrets: secrets,
+            server_id,
+            replica,
+            ..cx.options.settings(host, incarnation, cluster)
+        };
         let settings = cx.with_forming(host, settings);
         let server = Box::new(Server::new(cx.with_agent(host, settings), Arc::clone(&current_state), shown, wall));
-        cx.trace.step("start", &[life as u64, current_state.load().index().0]);
+        cx.trace.step("start", &[incarnation as u64, current_state.load().index().0]);
         let mut process = Process {
-            life,
-            site: host,
+            incarnation,
+            host,
             server,
             current_state,
             writer,
@@ -155,7 +160,7 @@ impl Process {
             status: String::new(),
             outages: BTreeSet::new(),
         };
-        process.inner(cx, ProcessEvent::Facts);
+        process.inner(cx, ProcessEvent::Info);
         process.measure_disk(cx, true);
         process.turn_writer(cx);
         Ok(process)
@@ -171,18 +176,18 @@ impl Process {
             due if due <= cx.now && at > self.input_read_until(cx) => cx.now + TURN,
             due => due,
         });
-        let is_relay = cx.options.is_relay(self.site);
-        let writer = self.writer.next_at().filter(|_| !is_relay).map(|at| cx.when(self.site, at));
+        let is_relay = cx.options.is_relay(self.host);
+        let writer = self.writer.next_at().filter(|_| !is_relay).map(|at| cx.when(self.host, at));
         let at = [server, writer].into_iter().flatten().min()?;
         Some(at.max(self.paused_until))
     }
 
     /// Reads the event loop's clock, which one mutant makes jump with the wall clock.
     pub(in crate::sim) fn loop_now(&self, cx: &SimContext) -> Instant {
-        let shown = cx.clock(self.site);
+        let shown = cx.clock(self.host);
         match cx.options.fault {
             Some(Mutant::SkewedTimers) => {
-                let offset = cx.sites.get(self.site).map_or(0, |host| host.calendar_offset);
+                let offset = cx.hosts.get(self.host).map_or(0, |host| host.calendar_offset);
                 shown + Duration::from_nanos(offset.clamp(0, 3_600_000_000_000).unsigned_abs())
             }
             _ => shown,
@@ -191,14 +196,14 @@ impl Process {
 
     /// Returns the virtual time at which the event loop's clock reads `at`.
     fn unskewed(&self, cx: &SimContext, at: Instant) -> Instant {
-        let skew = self.loop_now(cx).since(cx.clock(self.site));
+        let skew = self.loop_now(cx).since(cx.clock(self.host));
         let shown = at.as_nanos().saturating_sub(u64::try_from(skew.as_nanos()).unwrap_or(0));
-        cx.when(self.site, Instant::from_nanos(shown))
+        cx.when(self.host, Instant::from_nanos(shown))
     }
 
     /// Returns the time up to which all input has been read, on the event loop's clock.
     pub(in crate::sim) fn input_read_until(&self, cx: &SimContext) -> Instant {
-        let unread = cx.now.since(cx.heard_at(self.site));
+        let unread = cx.now.since(cx.heard_at(self.host));
         let shown = self.loop_now(cx).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -213,7 +218,7 @@ impl Process {
 
     pub(super) fn feed_one(&mut self, cx: &mut SimContext, input: Input<'_>) {
         trace_input(cx, &input);
-        let (now, wall) = (self.loop_now(cx), cx.wall(self.site));
+        let (now, wall) = (self.loop_now(cx), cx.wall(self.host));
         self.server.handle_input(now, wall, input);
         self.note_ping(cx);
         self.drain_outputs(cx);
@@ -232,7 +237,7 @@ impl Process {
                 self.dirty.insert(conn);
                 if !std::mem::replace(&mut self.flush_queued, true) {
                     let wait = cx.a_while(Duration::from_micros(200));
-                    cx.after(wait, Event::Process(self.life, ProcessEvent::Flush));
+                    cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Flush));
                 }
             }
             Output::Close { conn, linger, abort } => self.close(cx, conn, linger, abort),
@@ -246,24 +251,24 @@ impl Process {
             Output::Run(job) if matches!(job.work, Work::Reseal { .. }) && cx.fault(Mutant::LoseReencryption, 100) => {}
             Output::Run(job) => {
                 cx.trace.step("run", &[job.id.0]);
-                if let Some((job, outcome)) = self.jobs.take(cx, self.life, job) {
+                if let Some((job, outcome)) = self.jobs.take(cx, self.incarnation, job) {
                     self.follow_ups.push_back(Input::Ran { job, outcome });
                 }
             }
             Output::Propose(proposals) => self.propose(cx, proposals),
             Output::MakeSigningKey { key_id, fresh } => {
                 let wait = cx.a_while(Duration::from_millis(50));
-                cx.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
+                cx.after(wait, Event::Process(self.incarnation, ProcessEvent::SigningKey(key_id, fresh)));
             }
             Output::FetchKeys { source, delay } => {
                 let wait = delay + cx.a_while(Duration::from_millis(300));
-                cx.after(wait, Event::Process(self.life, ProcessEvent::KeysFetched(source)));
+                cx.after(wait, Event::Process(self.incarnation, ProcessEvent::KeysFetched(source)));
             }
             Output::ForgetKey { key_id } => self.set_key_aside(cx, &key_id),
             Output::Log { text, .. } => {
                 cx.trace.bytes(text.as_bytes());
                 self.note_outage(&text);
-                cx.note(&format!("server {}: {text}", self.site));
+                cx.note(&format!("server {}: {text}", self.host));
             }
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
@@ -288,8 +293,8 @@ impl Process {
             Output::Ready => {
                 let now = cx.now;
                 cx.trace.step("ready", &[now.as_nanos()]);
-                if let Some(life) = cx.history.lives.get_mut(self.life) {
-                    life.ready = Some(now);
+                if let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation) {
+                    incarnation.ready = Some(now);
                 }
             }
             Output::Exit { status } => {
@@ -302,16 +307,16 @@ impl Process {
     // Proposals.
 
     fn propose(&mut self, cx: &mut SimContext, mut proposals: Vec<Proposal>) {
-        self.var_mutants.proposals(cx, self.site, &self.current_state.load(), &mut proposals);
-        self.session_mutants.proposals(cx, self.site, &self.current_state.load(), &mut proposals);
+        self.var_mutants.proposals(cx, self.host, &self.current_state.load(), &mut proposals);
+        self.session_mutants.proposals(cx, self.host, &self.current_state.load(), &mut proposals);
         for proposal in &proposals {
             cx.trace.step("propose", &[proposal.id.0]);
             self.note_own(cx, proposal);
             self.check_expiry(cx, proposal);
             self.check_unlisting(cx, &proposal.command);
         }
-        let now = cx.clock(self.site);
-        let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(cx, self.life));
+        let now = cx.clock(self.host);
+        let refused = self.proposals.propose(now, proposals, self.writer.channels.sender(cx, self.incarnation));
         self.after_enqueue(cx, refused);
     }
 
@@ -326,7 +331,7 @@ impl Process {
             _ => None,
         };
         if let Some(request) = request {
-            let operation = cx.history.ask(SERVER, self.life, cx.now, request);
+            let operation = cx.history.ask(SERVER, self.incarnation, cx.now, request);
             self.own.insert(proposal.id, operation);
         }
     }
@@ -334,10 +339,10 @@ impl Process {
     /// Reports the proposals that the queue has refused, and schedules a retry of those that wait.
     fn after_enqueue(&mut self, cx: &mut SimContext, refused: Vec<CallId>) {
         self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
-        if let Some(at) = self.proposals.next_retry(cx.clock(self.site))
+        if let Some(at) = self.proposals.next_retry(cx.clock(self.host))
             && !std::mem::replace(&mut self.retry_queued, true)
         {
-            cx.queue.push(cx.when(self.site, at), Event::Process(self.life, ProcessEvent::RetryProposals));
+            cx.queue.push(cx.when(self.host, at), Event::Process(self.incarnation, ProcessEvent::RetryProposals));
         }
     }
 
@@ -346,18 +351,18 @@ impl Process {
         let now = cx.now;
         for notice in notices {
             if let Notice::Heard(at) = notice {
-                let contact = cx.when(self.site, *at);
-                if let Some(life) = cx.history.lives.get_mut(self.life) {
-                    let place = life.heard.partition_point(|at| *at <= contact);
-                    life.heard.insert(place, contact);
+                let contact = cx.when(self.host, *at);
+                if let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation) {
+                    let place = incarnation.heard.partition_point(|at| *at <= contact);
+                    incarnation.heard.insert(place, contact);
                 }
             }
             let Notice::Leadership(known) = notice else { continue };
             self.reported_leader = known.leader;
-            let Some(life) = cx.history.lives.get_mut(self.life) else { continue };
-            let open = life.led.last_mut().filter(|(_, to)| to.is_none());
+            let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation) else { continue };
+            let open = incarnation.led.last_mut().filter(|(_, to)| to.is_none());
             match (known.is_self, open) {
-                (true, None) => life.led.push((now, None)),
+                (true, None) => incarnation.led.push((now, None)),
                 (false, Some((_, to))) => *to = Some(now),
                 _ => {}
             }
@@ -366,7 +371,7 @@ impl Process {
 
     /// Whether the loop takes itself for the leader.
     pub(super) fn takes_itself_for_leader(&self, cx: &SimContext) -> bool {
-        self.reported_leader == Some(replica_id(cx.identity(self.site)))
+        self.reported_leader == Some(replica_id(cx.identity(self.host)))
     }
 
     /// Records a contact in the history if the bytes about to be read come from the presumed leader.
@@ -376,9 +381,9 @@ impl Process {
         let identity = cx.identity(from);
         let mut senders = [identity].into_iter().chain(identity.checked_sub(GENERATION));
         if senders.any(|sender| self.reported_leader == Some(replica_id(sender)))
-            && let Some(life) = cx.history.lives.get_mut(self.life)
+            && let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation)
         {
-            life.heard.push(now);
+            incarnation.heard.push(now);
         }
     }
 
@@ -407,7 +412,7 @@ impl Process {
                 self.writer.channels.on_proposals(since, proposals);
                 self.turn_writer(cx);
             }
-            ProcessEvent::Lane(inputs) => {
+            ProcessEvent::Channel(inputs) => {
                 self.writer.channels.inputs.push_back(inputs);
                 self.turn_writer(cx);
             }
@@ -415,13 +420,13 @@ impl Process {
             ProcessEvent::DialTimeout(link) => self.dial_timeout(cx, link),
             ProcessEvent::RetryProposals => {
                 self.retry_queued = false;
-                let late = self.proposals.retry(cx.clock(self.site), self.writer.channels.sender(cx, self.life));
+                let late = self.proposals.retry(cx.clock(self.host), self.writer.channels.sender(cx, self.incarnation));
                 self.after_enqueue(cx, late);
                 while let Some(input) = self.follow_ups.pop_front() {
                     self.feed_one(cx, input);
                 }
             }
-            ProcessEvent::LateRoot => {
+            ProcessEvent::LateState => {
                 if let Some(current_state) = self.late_state.take() {
                     self.current_state.store(current_state);
                 }
@@ -434,7 +439,7 @@ impl Process {
                 self.note_leadership(cx, &notices);
                 self.feed(cx, Input::Notices(notices));
             }
-            ProcessEvent::RunJob(key) => self.jobs.run(cx, self.life, key, &self.current_state),
+            ProcessEvent::RunJob(key) => self.jobs.run(cx, self.incarnation, key, &self.current_state),
             ProcessEvent::Ran(job, outcome) => self.feed(cx, Input::Ran { job, outcome: *outcome }),
             ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(cx, wanted, fresh),
             ProcessEvent::KeysFetched(source) => {
@@ -445,16 +450,16 @@ impl Process {
             ProcessEvent::ReloadAgent => self.reload_agent(cx),
             ProcessEvent::Flush => self.flush(cx),
             ProcessEvent::Parting(link, side) => self.end_linger(cx, link, side),
-            ProcessEvent::Facts => {
+            ProcessEvent::Info => {
                 let stats = ProcessStats { handler_queue: self.jobs.waiting(), ..ProcessStats::default() };
                 self.feed(cx, Input::Process(stats));
-                cx.after(STATS_EVERY, Event::Process(self.life, ProcessEvent::Facts));
+                cx.after(STATS_EVERY, Event::Process(self.incarnation, ProcessEvent::Info));
             }
         }
     }
 
     fn signing_key(&mut self, cx: &mut SimContext, wanted: Option<String>, fresh: bool) {
-        match cx.sites[self.site].load_keys(&mut cx.rng, wanted, fresh) {
+        match cx.hosts[self.host].load_keys(&mut cx.rng, wanted, fresh) {
             Some(keys) => self.feed(cx, keys),
             None => cx.wrong("a signing key cannot be made".to_owned()),
         }
@@ -472,14 +477,14 @@ impl Process {
         }
         self.abort_dials(cx);
         self.end_writer(cx);
-        cx.watch_end(self.site, self.life);
+        cx.watch_end(self.host, self.incarnation);
         for operation in std::mem::take(&mut self.own).into_values() {
             cx.history.end(operation, cx.now, Outcome::Unknown);
         }
     }
 
     /// The state that readers see.
-    pub fn published_root(&self) -> Arc<State> {
+    pub fn published_state(&self) -> Arc<State> {
         self.current_state.load_full()
     }
 

@@ -50,11 +50,11 @@ impl Process {
             // Without ACLs, only a local caller may change the catalog.
             Party::Client(client) if cx.options.has_catalog => [127, 0, 1, (client % 250) as u8],
             Party::Client(client) => [10, 0, 1, (client % 250) as u8],
-            Party::Site(host) => {
+            Party::Host(host) => {
                 let wait = cx.latency_of(link);
                 cx.after(wait, Event::Net(NetEvent::Connected(link)));
                 // The clients' relay is no agent, so it too must be local to change the catalog.
-                let is_local = cx.options.has_catalog && cx.options.relays > 0 && host + 1 == cx.sites.len();
+                let is_local = cx.options.has_catalog && cx.options.relays > 0 && host + 1 == cx.hosts.len();
                 [if is_local { 127 } else { 10 }, 0, 0, (cx.address_number(host) + 1) as u8]
             }
         };
@@ -76,7 +76,7 @@ impl Process {
         match got {
             ReadResult::Nothing => {}
             ReadResult::Bytes(bytes) => {
-                if let Some(Party::Site(from)) = cx.network.link(link).map(|link| link.place(side.other())) {
+                if let Some(Party::Host(from)) = cx.network.link(link).map(|link| link.place(side.other())) {
                     self.note_contact(cx, from);
                 }
                 if side == Side::Server && self.relay_mutants.loses(cx, &bytes) {
@@ -86,7 +86,7 @@ impl Process {
             }
             ReadResult::Eof => {
                 if side == Side::Client {
-                    self.relay_mutants.server_lost(cx, self.site);
+                    self.relay_mutants.server_lost(cx, self.host);
                 }
                 if !cx.fault(Mutant::LoseEof, 100) {
                     self.feed(cx, Input::Eof { conn });
@@ -104,7 +104,7 @@ impl Process {
         let is_open = self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_none());
         self.forget(conn);
         if side == Side::Client {
-            self.relay_mutants.server_lost(cx, self.site);
+            self.relay_mutants.server_lost(cx, self.host);
         }
         if is_open {
             self.feed(cx, Input::Failed { conn, error: "connection reset by peer".to_owned() });
@@ -191,7 +191,7 @@ impl Process {
         if let Some(mut call) = self.local_calls.remove(&conn) {
             self.ids.remove(conn.0);
             call.response.extend(tail);
-            return call.end(cx, self.site);
+            return call.end(cx, self.host);
         }
         if cx.fault(Mutant::LeakSocket, 30) {
             return;
@@ -206,7 +206,7 @@ impl Process {
             socket.lingering = Some(tail);
             // Further bytes from the peer are read and dropped, so that it reads our last bytes.
             cx.set_reading(link, side, true);
-            cx.after(LINGER_TIMEOUT, Event::Process(self.life, ProcessEvent::Parting(link, side)));
+            cx.after(LINGER_TIMEOUT, Event::Process(self.incarnation, ProcessEvent::Parting(link, side)));
             self.continue_linger(cx, conn);
         }
     }

@@ -11,8 +11,8 @@ use crate::server::io::Input;
 use crate::wire::entry::Command;
 use crate::wire::raft::DiskStatus;
 
+use super::machine::HostNumber;
 use super::process::Process;
-use super::site::HostNumber;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::mutants::fault::Mutant;
 use crate::sim::options::Options;
@@ -95,11 +95,11 @@ impl Options {
 impl Process {
     /// Returns the bytes that the process and another program occupy, and the size of the disk, if it is limited.
     fn disk_usage(&self, cx: &mut SimContext) -> Option<(u64, u64)> {
-        let small = cx.options.small_disk.as_ref().filter(|_| !cx.options.is_relay(self.site))?;
+        let small = cx.options.small_disk.as_ref().filter(|_| !cx.options.is_relay(self.host))?;
         let (size, now) = (small.bytes, cx.now);
-        let is_on = |fill: &&Fill| fill.from <= now && now < fill.to && fill.hosts >> (self.site % 64) & 1 == 1;
+        let is_on = |fill: &&Fill| fill.from <= now && now < fill.to && fill.hosts >> (self.host % 64) & 1 == 1;
         let fill = small.fills.iter().find(is_on).cloned();
-        let host = cx.site(self.site);
+        let host = cx.host(self.host);
         let files = host.disk.used_bytes() + self.writer.snapshot_file_bytes() + self.background.received_bytes();
         let own = files + host.space.leaked_bytes;
         let Some(fill) = fill else { return Some((own, size)) };
@@ -108,13 +108,13 @@ impl Process {
             cx.inject("filled disks");
             cx.record_fault(fill.to.since(now));
         }
-        Some((own + cx.site(self.site).space.foreign.map_or(0, |(_, bytes)| bytes), size))
+        Some((own + cx.host(self.host).space.foreign.map_or(0, |(_, bytes)| bytes), size))
     }
 
     /// Reads the disk, if its size is limited.
     fn disk_status(&self, cx: &mut SimContext) -> Option<DiskStatus> {
         let (used, size) = self.disk_usage(cx)?;
-        let surplus_bytes = cx.site(self.site).disk.older_snapshot_bytes() + self.writer.snapshot_file_bytes();
+        let surplus_bytes = cx.host(self.host).disk.older_snapshot_bytes() + self.writer.snapshot_file_bytes();
         let free_bytes = size.saturating_sub(used);
         Some(DiskStatus { free_bytes, floor_bytes: FLOOR_BYTES, surplus_bytes, ..DiskStatus::default() })
     }
@@ -123,22 +123,22 @@ impl Process {
     pub(super) fn measure_disk(&mut self, cx: &mut SimContext, is_periodic: bool) {
         let Some(mut disk) = self.disk_status(cx) else { return };
         if is_periodic {
-            cx.after(MEASURE_EVERY, Event::Process(self.life, ProcessEvent::MeasureDisk(true)));
+            cx.after(MEASURE_EVERY, Event::Process(self.incarnation, ProcessEvent::MeasureDisk(true)));
         }
         if cx.options.fault == Some(Mutant::OverstateFreeSpace) {
             cx.faults_done += 1;
             disk.free_bytes += 4 * FLOOR_BYTES;
         }
         let now = cx.now;
-        let space = &mut cx.site(self.site).space;
+        let space = &mut cx.host(self.host).space;
         if is_periodic || disk.has_moved_from(space.reported_bytes) {
             let has_ended = space.reported_bytes < disk.critical_bytes() && disk.free_bytes >= disk.critical_bytes();
             space.reported_bytes = disk.free_bytes;
             if disk.free_bytes < disk.critical_bytes() {
                 space.critical_since.get_or_insert(now);
             }
-            if has_ended && let Some(life) = cx.history.lives.get_mut(self.life) {
-                life.shortage_ends.push(now);
+            if has_ended && let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation) {
+                incarnation.shortage_ends.push(now);
             }
             self.feed(cx, Input::DiskSpace { free_bytes: disk.free_bytes, surplus_bytes: disk.surplus_bytes });
         }
@@ -148,21 +148,21 @@ impl Process {
     pub(super) fn on_disk_written(&self, cx: &mut SimContext) {
         let Some((used, size)) = self.disk_usage(cx) else { return };
         if used > size + PREALLOCATED_BYTES {
-            cx.wrong(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.site));
+            cx.wrong(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.host));
         }
-        cx.after(Duration::ZERO, Event::Process(self.life, ProcessEvent::MeasureDisk(false)));
+        cx.after(Duration::ZERO, Event::Process(self.incarnation, ProcessEvent::MeasureDisk(false)));
     }
 
     /// Compacts the log. On a small disk, this also removes the snapshots that the log no longer reaches back to.
     pub(super) fn compact_disk(&self, cx: &mut SimContext, up_to: Index) {
-        cx.site(self.site).disk.compact(up_to);
+        cx.host(self.host).disk.compact(up_to);
         if cx.options.small_disk.is_none() {
             return;
         }
-        let freed = cx.site(self.site).disk.free_before(up_to);
+        let freed = cx.host(self.host).disk.free_before(up_to);
         if cx.options.fault == Some(Mutant::KeepCompactedFiles) {
             cx.faults_done += 1;
-            cx.site(self.site).space.leaked_bytes += freed;
+            cx.host(self.host).space.leaked_bytes += freed;
         }
         self.on_disk_written(cx);
     }
@@ -173,7 +173,7 @@ impl Process {
             return true;
         }
         cx.inject("snapshots that did not fit");
-        self.writer.channels.send_inputs(cx, self.life, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
+        self.writer.channels.send_inputs(cx, self.incarnation, vec![raft::Input::SnapshotDidNotFit { index }.into()]);
         false
     }
 
@@ -187,8 +187,8 @@ impl Process {
                 | Command::KvSessionsExpire { .. }
                 | Command::KvSessionsEndWithNodes { .. }
         );
-        if is_expiry && cx.site(self.site).space.reported_bytes < disk.critical_bytes() {
-            cx.wrong(format!("server {} refuses renewals and proposes {:?}", self.site, proposal.command));
+        if is_expiry && cx.host(self.host).space.reported_bytes < disk.critical_bytes() {
+            cx.wrong(format!("server {} refuses renewals and proposes {:?}", self.host, proposal.command));
         }
     }
 }

@@ -30,7 +30,7 @@ impl Process {
 
     /// Returns the name of the state machine with the earliest deadline.
     fn most_urgent(&self, cx: &SimContext) -> &'static str {
-        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.site)) {
+        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.host)) {
             return "consensus";
         }
         let deadlines = self.server.deadlines().into_iter().map(|(name, at)| (at, name));
@@ -42,7 +42,7 @@ impl Process {
             cx.faults_done += 1;
             return;
         }
-        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.site)) {
+        if self.writer.next_at().is_some_and(|at| at <= cx.clock(self.host)) {
             self.turn_writer_timeout(cx);
         }
         // Computing the read progress is slow, so first check that a timer is due at all.

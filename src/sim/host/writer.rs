@@ -95,7 +95,7 @@ impl ConsensusThread {
     }
 
     pub(in crate::sim) fn replica_state(&self) -> Arc<State> {
-        self.replica.root()
+        self.replica.state()
     }
 
     /// Bytes of the snapshot that is being written.
@@ -147,7 +147,7 @@ impl ConsensusThread {
 
 impl Process {
     /// The state that the replica has reached.
-    pub(crate) fn replica_root(&self) -> Arc<State> {
+    pub(crate) fn replica_state(&self) -> Arc<State> {
         self.writer.replica_state()
     }
 
@@ -167,11 +167,11 @@ impl Process {
     /// Performs the replica's outputs and feeds it queued inputs, until none are left or the thread blocks on the disk.
     pub(super) fn turn_writer(&mut self, cx: &mut SimContext) {
         // A relay takes no part in consensus.
-        while !self.writer.waits() && !self.writer.ended && !cx.options.is_relay(self.site) {
+        while !self.writer.waits() && !self.writer.ended && !cx.options.is_relay(self.host) {
             if !self.follow_outputs(cx) {
                 return;
             }
-            let (now, writer) = (cx.clock(self.site), &mut self.writer);
+            let (now, writer) = (cx.clock(self.host), &mut self.writer);
             let commands = from_fn(|| writer.channels.commands.pop_front());
             if let Some(mut input) = writer.intake.poll_input(|| now, commands, &mut writer.pending_notices) {
                 mutate_proposals(cx, now, &mut input);
@@ -183,17 +183,18 @@ impl Process {
     }
 
     fn hand_in(&mut self, cx: &mut SimContext, input: Input) {
-        let is_set = cx.sites.get(self.site).is_some_and(|site| site.calendar_offset != 0);
-        let wall = if is_set && cx.fault(Mutant::KeepCalendar, 100) { cx.true_wall() } else { cx.wall(self.site) };
-        self.writer.replica.handle_input(cx.clock(self.site), wall, input);
+        let is_set = cx.hosts.get(self.host).is_some_and(|host| host.calendar_offset != 0);
+        let wall = if is_set && cx.fault(Mutant::KeepCalendar, 100) { cx.true_wall() } else { cx.wall(self.host) };
+        self.writer.replica.handle_input(cx.clock(self.host), wall, input);
     }
 
     /// Performs the replica's outputs. Returns false if the thread blocks on the disk or has ended.
     fn follow_outputs(&mut self, cx: &mut SimContext) -> bool {
-        let (requester, is_shared) = (Requester { life: self.life, site: self.site }, cx.options.has_database());
+        let (requester, is_shared) =
+            (Requester { incarnation: self.incarnation, host: self.host }, cx.options.has_database());
         while let Some(output) = self.writer.next_output() {
             match output {
-                Output::Publish { root: state, notices } => self.publish(cx, state, notices),
+                Output::Publish { state, notices } => self.publish(cx, state, notices),
                 // Compaction leaves nothing behind on the simulated disk.
                 Output::Raft(raft::Output::MarkSecrets(_) | raft::Output::EraseSecrets(_)) => {}
                 Output::Raft(raft::Output::Step(text)) => cx.note(&text),
@@ -228,7 +229,7 @@ impl Process {
                     }
                 }
                 Output::Raft(raft::Output::Read(range)) => {
-                    let entries = cx.site(self.site).disk.entries_in(&range);
+                    let entries = cx.host(self.host).disk.entries_in(&range);
                     self.hand_in(cx, raft::Input::Read(entries).into());
                 }
                 Output::Apply(entry) => self.hand_in(cx, entry.apply()),
@@ -239,7 +240,7 @@ impl Process {
                         cx.prune_database(index);
                         continue;
                     }
-                    let end = Index(cx.site(self.site).log.last());
+                    let end = Index(cx.host(self.host).log.last());
                     let index = if cx.fault(Mutant::CompactTooFar, 100) { end } else { index };
                     self.compact_disk(cx, index);
                 }
@@ -253,7 +254,7 @@ impl Process {
         cx.trace.step("snapshot", &[meta.index.0]);
         if self.admit_snapshot(cx, meta.index, bytes.len()) {
             let wait = Duration::from_millis(5) + cx.a_while(Duration::from_secs(4));
-            cx.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
+            cx.after(wait, Event::Process(self.incarnation, ProcessEvent::SnapshotWritten(meta.index)));
             self.writer.snapshot = Some((meta, bytes));
         }
     }
@@ -261,11 +262,11 @@ impl Process {
     fn publish(&mut self, cx: &mut SimContext, state: Option<Arc<State>>, notices: Vec<Notice>) {
         let now = cx.now;
         for notice in &notices {
-            cx.watch_notice(self.site, self.life, notice);
+            cx.watch_notice(self.host, self.incarnation, notice);
             if let Notice::Applied { index, .. } | Notice::Installed { index } = notice
-                && let Some(life) = cx.history.lives.get_mut(self.life)
+                && let Some(incarnation) = cx.history.incarnations.get_mut(self.incarnation)
             {
-                life.applied.entry(index.0).or_insert(now);
+                incarnation.applied.entry(index.0).or_insert(now);
             }
             if matches!(notice, Notice::Installed { .. }) {
                 cx.inject("snapshots installed");
@@ -274,13 +275,13 @@ impl Process {
         if let Some(state) = state {
             cx.trace.step("publish", &[state.index().0]);
             let state = self.cluster_mutants.published_state(cx, state);
-            let state = self.session_mutants.published_state(cx, self.site, state);
-            cx.watch_state(self.site, &state);
+            let state = self.session_mutants.published_state(cx, self.host, state);
+            cx.watch_state(self.host, &state);
             if cx.fault(Mutant::NotifyBeforePublish, 50) {
                 self.writer.pending_notices.extend(notices);
                 self.send_notices(cx);
                 self.late_state = Some(state);
-                cx.after(Duration::from_millis(300), Event::Process(self.life, ProcessEvent::LateRoot));
+                cx.after(Duration::from_millis(300), Event::Process(self.incarnation, ProcessEvent::LateState));
                 return;
             }
             self.jobs.published(&state);
@@ -298,15 +299,15 @@ impl Process {
             written.hard_state = None;
         }
         self.cluster_mutants.persist(cx, &mut written);
-        let host = cx.site(self.site);
+        let host = cx.host(self.host);
         host.disk.write(&written);
         host.log.write(&persist.entries);
         let sync_time = host.sync_time;
-        cx.witness_written(self.site);
+        cx.witness_written(self.host);
         self.on_disk_written(cx);
-        let delay = cx.options.sync_delays.get(self.site).copied().unwrap_or_default();
+        let delay = cx.options.sync_delays.get(self.host).copied().unwrap_or_default();
         let wait = delay + sync_time + cx.a_while((sync_time * 20).min(Duration::from_secs(1)));
-        cx.after(wait, Event::Process(self.life, ProcessEvent::Synced));
+        cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Synced));
         let early = cx.fault(Mutant::AckBeforeSync, 50);
         self.writer.syncing = Some((persist.ticket, early));
         if early {
@@ -314,7 +315,7 @@ impl Process {
             self.hand_in(cx, Input::Persisted { ticket: persist.ticket });
             while let Some(output) = self.writer.replica.poll_output() {
                 match output {
-                    Output::Publish { root: state, notices } => self.publish(cx, state, notices),
+                    Output::Publish { state, notices } => self.publish(cx, state, notices),
                     other => self.writer.put_off.push_back(other),
                 }
             }
@@ -327,12 +328,12 @@ impl Process {
         cx.trace.step("install", &[installing.meta.index.0]);
         self.writer.installing = Some(installing);
         self.writer.syncing = Some((ticket, false));
-        let wait = 2 * cx.site(self.site).sync_time + cx.a_while(Duration::from_millis(500));
-        cx.after(wait, Event::Process(self.life, ProcessEvent::Synced));
+        let wait = 2 * cx.host(self.host).sync_time + cx.a_while(Duration::from_millis(500));
+        cx.after(wait, Event::Process(self.incarnation, ProcessEvent::Synced));
     }
 
     fn put_in_place(&mut self, cx: &mut SimContext, installing: Installing) {
-        let host = cx.site(self.site);
+        let host = cx.host(self.host);
         host.disk.install(installing.meta, installing.bytes, installing.hard_state);
         host.log.clear();
     }
@@ -361,20 +362,20 @@ impl Process {
             self.hand_in(cx, Input::Persisted { ticket });
             return self.turn_writer(cx);
         }
-        if std::mem::take(&mut cx.site(self.site).disk_fails) {
+        if std::mem::take(&mut cx.host(self.host).disk_fails) {
             cx.inject("failed syncs");
             let ignored = cx.fault(Mutant::IgnoreDiskError, 100);
             // Any part of what was written may have come to the disk.
-            let reached = cx.torn_at(self.site);
-            cx.site(self.site).disk.fail_sync(reached);
+            let reached = cx.torn_at(self.host);
+            cx.host(self.host).disk.fail_sync(reached);
             if !ignored {
                 return self.fail(cx, ticket, "writing the log: input/output error");
             }
             // The missing data shows only after a power cut.
             let at = cx.now + cx.rng.jitter(Duration::from_millis(20));
-            cx.queue.push(at, Event::Nemesis(self.site, Nemesis::CutPower));
+            cx.queue.push(at, Event::Nemesis(self.host, Nemesis::CutPower));
         } else if !cx.fault(Mutant::SkipSync, 30) {
-            let host = cx.site(self.site);
+            let host = cx.host(self.host);
             host.disk.sync();
             host.log.synced();
         }
@@ -391,7 +392,7 @@ impl Process {
         // Mutant: the next process trusts the page cache.
         let trusts = cx.options.fault == Some(Mutant::TrustMemory);
         cx.faults_done += u64::from(trusts);
-        cx.site(self.site).disk.trusts_memory = trusts;
+        cx.host(self.host).disk.trusts_memory = trusts;
         self.writer.put_off.clear();
         self.hand_in(cx, Input::AppendFailed { ticket, error: AppendError::Broken(why.to_owned()) });
         self.follow_outputs(cx);
@@ -400,9 +401,9 @@ impl Process {
     pub(super) fn snapshot_written(&mut self, cx: &mut SimContext, index: Index) {
         let Some((meta, bytes)) = self.writer.snapshot.take_if(|(meta, _)| meta.index == index) else { return };
         if cx.options.has_database() {
-            cx.put_snapshot_in_database(Requester { life: self.life, site: self.site }, meta, bytes);
+            cx.put_snapshot_in_database(Requester { incarnation: self.incarnation, host: self.host }, meta, bytes);
         } else {
-            cx.site(self.site).disk.put_snapshot(meta, bytes);
+            cx.host(self.host).disk.put_snapshot(meta, bytes);
         }
         self.writer.snapshot_done = Some(index);
         self.turn_writer(cx);
@@ -411,14 +412,14 @@ impl Process {
     /// Checks that a replica acknowledges no entries that a failed sync left off its disk. Acknowledging entries before
     /// their sync is also a bug, but that shows at a power cut.
     fn check_acked_entries(&self, cx: &mut SimContext, notices: &[Notice]) {
-        let Some(last) = cx.site(self.site).disk.last_on_disk() else { return };
+        let Some(last) = cx.host(self.host).disk.last_on_disk() else { return };
         for notice in notices {
             if let Notice::Raft(raft::Notice::Send(message)) = notice
                 && message.kind == APPENDED
                 && !message.reject
                 && message.index > last.0
             {
-                let (host, index) = (self.site, message.index);
+                let (host, index) = (self.host, message.index);
                 cx.wrong(format!("server {host} vouches for entry {index}, and its disk ends at entry {last}"));
             }
         }
@@ -438,10 +439,10 @@ impl Process {
         self.cluster_mutants.notices(cx, &mut notices);
         self.session_mutants.notices(&mut notices);
         if let Some(forged) = self.cluster_mutants.forged() {
-            self.writer.channels.send_inputs(cx, self.life, vec![forged]);
+            self.writer.channels.send_inputs(cx, self.incarnation, vec![forged]);
         }
         for notice in &notices {
-            cx.watch_lease(self.site, notice);
+            cx.watch_lease(self.host, notice);
         }
         self.check_acked_entries(cx, &notices);
         for notice in &mut notices {
@@ -452,7 +453,7 @@ impl Process {
         let wait = cx.a_while(cx.options.thread_delay);
         let at = (cx.now + wait).max(self.last_notices_at);
         self.last_notices_at = at;
-        cx.queue.push(at, Event::Process(self.life, ProcessEvent::Notices(notices)));
+        cx.queue.push(at, Event::Process(self.incarnation, ProcessEvent::Notices(notices)));
     }
 }
 

@@ -18,8 +18,8 @@ use super::find;
 use crate::sim::context::SimContext;
 use crate::sim::final_checks::sum;
 use crate::sim::host::disk::snapshot_bytes;
+use crate::sim::host::machine::{HostNumber, replica_id};
 use crate::sim::host::process::Process;
-use crate::sim::host::site::{HostNumber, replica_id};
 
 /// `MsgAppend` of the raft crate.
 const APPEND: u8 = 3;
@@ -211,13 +211,13 @@ impl Process {
     /// Mutant: tells a leader whose lease has expired that the lease is unlimited, while it handles its timers. Returns
     /// the real lease, to be restored afterwards. Acts only when nothing but parked queries waits for the lease.
     pub(in crate::sim) fn lease_at_deadline(&mut self, cx: &mut SimContext) -> Option<Instant> {
-        let with_mutant = cx.options.fault == Some(Mutant::StaleAtDeadline) && cx.is_past_its_lease(self.site);
+        let with_mutant = cx.options.fault == Some(Mutant::StaleAtDeadline) && cx.is_past_its_lease(self.host);
         if !with_mutant || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
             return None;
         }
         cx.fault(Mutant::StaleAtDeadline, 100);
         self.feed(cx, ServerInput::Notices(vec![Notice::Lease(LEASE_FOR_EVER)]));
-        Some(cx.lease_of(self.site))
+        Some(cx.lease_of(self.host))
     }
 
     /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
@@ -238,9 +238,9 @@ impl Process {
         if cx.options.servers < 2 || !known.is_self {
             return None;
         }
-        let last = cx.site(self.site).log.last();
+        let last = cx.host(self.host).log.last();
         let last = change.or_else(|| cx.fault(Mutant::CommitEarly, 30).then_some(last))?;
-        let itself = replica_id(self.site);
+        let itself = replica_id(self.host);
         let others = (0..cx.options.servers).map(replica_id).filter(|id| *id != itself);
         let answer = |from: ReplicaId| RaftMessage {
             kind: APPEND_RESPONSE,

@@ -15,7 +15,7 @@ pub enum Mutant {
     /// Proposals are submitted twice.
     ProposeTwice,
     /// Handler jobs read a state that is several entries old.
-    OldRoot,
+    OldState,
     /// Notices are delivered before the new state is published.
     NotifyBeforePublish,
     /// The event loop's monotonic clock jumps with the wall clock.
@@ -223,7 +223,7 @@ impl Mutant {
         Mutant::DropWakeUp,
         Mutant::LoseTouchedKey,
         Mutant::ProposeTwice,
-        Mutant::OldRoot,
+        Mutant::OldState,
         Mutant::NotifyBeforePublish,
         Mutant::SkewedTimers,
         Mutant::ForgetTornTail,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::fault::Mutant;
 use super::find;
 use crate::sim::context::SimContext;
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 use crate::sim::network::{LinkId, Party};
 
 /// Number of entries that a resumed stream skips.

@@ -14,7 +14,7 @@ use crate::wire::msgpack::{Decoder, Msg};
 use super::fault::Mutant;
 use super::find;
 use crate::sim::context::SimContext;
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 
 /// Session ID and sequence number.
 type Stamp = (u64, u64);
@@ -149,7 +149,7 @@ impl SessionMutants {
             None => return self.keep(state),
         };
         for index in own.index().0 + 1..=state.index().0 {
-            let log = cx.sites.get(host).and_then(|host| host.log.get(index)).cloned();
+            let log = cx.hosts.get(host).and_then(|host| host.log.get(index)).cloned();
             let Some(entry) = log else { return self.keep(state) };
             let Ok(mut read) = Entry::decode(&entry.data) else { return self.keep(state) };
             if let Command::SessionsExpire { ids } = &mut read.command {

@@ -15,7 +15,7 @@ use crate::wire::entry::var::{LockName, VarOp, VarOpKind};
 
 use super::fault::Mutant;
 use crate::sim::context::SimContext;
-use crate::sim::host::site::HostNumber;
+use crate::sim::host::machine::HostNumber;
 
 /// Per-process state of the variable and lock mutants.
 #[derive(Debug, Default)]

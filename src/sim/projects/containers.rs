@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::api::auth::secrets::Entropy;
 use crate::config::{Admit, LikeConsul};
 use crate::server::io::{ClusterSecrets, KnownServers, Relay, Settings};
-use crate::sim::host::site::{Host, replica_id, server_id};
+use crate::sim::host::machine::{Host, replica_id, server_id};
 use crate::sim::options::{ELECTION_TIMEOUT, RELAY};
 
 use super::{Network, ProjectMutant};
@@ -96,7 +96,7 @@ impl Network {
             bootstrap_expect,
             join: if asks_nobody { Vec::new() } else { self.join_list(container.project) },
             cluster: container.volume.cluster.clone(),
-            belonging: ClusterSecrets { kept: container.volume.secret.clone(), ..ClusterSecrets::default() },
+            cluster_secrets: ClusterSecrets { kept: container.volume.secret.clone(), ..ClusterSecrets::default() },
             dead_server_after: Duration::from_secs(hours * 3600),
             ..common
         }

@@ -43,16 +43,16 @@ pub enum ProjectMutant {
 }
 
 /// Number of a process among all that have run.
-type Life = usize;
+type Incarnation = usize;
 
 #[allow(clippy::large_enum_variant)] // Few wait at once, and not for long.
 enum Event {
     Tick,
     Start(usize),
-    Input(Life, Input<'static>),
-    Bytes(Life, ConnId, Vec<u8>),
+    Input(Incarnation, Input<'static>),
+    Bytes(Incarnation, ConnId, Vec<u8>),
     /// A dial with this ticket arrives at an address.
-    Connect(Life, u64, u8),
+    Connect(Incarnation, u64, u8),
 }
 
 #[derive(Default)]
@@ -81,7 +81,7 @@ struct Network {
     numbers: u64,
     projects: [Project; 2],
     containers: Vec<Container>,
-    processes: BTreeMap<Life, Process>,
+    processes: BTreeMap<Incarnation, Process>,
     /// The project of each cluster, by its ID.
     owners: BTreeMap<String, usize>,
     log: Option<Vec<String>>,
@@ -135,19 +135,21 @@ impl Network {
     /// Handles the next event or timer. Returns `false` at the end of the world.
     fn step(&mut self) -> bool {
         let Some(&(queued, _)) = self.queue.keys().next() else { return false };
-        let timers = self.processes.iter().filter_map(|(life, process)| Some((process.due?, *life)));
-        if let Some((at, life)) = timers.min().filter(|(at, _)| *at < queued) {
+        let timers = self.processes.iter().filter_map(|(incarnation, process)| Some((process.due?, *incarnation)));
+        if let Some((at, incarnation)) = timers.min().filter(|(at, _)| *at < queued) {
             self.now = self.now.max(at);
-            self.on_timeout(life);
+            self.on_timeout(incarnation);
             return true;
         }
         self.now = queued;
         match self.queue.pop_first().map(|(_, event)| event) {
             Some(Event::Tick) => return self.tick(),
             Some(Event::Start(container)) => self.start(container),
-            Some(Event::Input(life, input)) => self.feed(life, input),
-            Some(Event::Bytes(life, conn, bytes)) => self.feed(life, Input::Received { conn, bytes: &bytes }),
-            Some(Event::Connect(life, ticket, ip)) => self.connect(life, ticket, ip),
+            Some(Event::Input(incarnation, input)) => self.feed(incarnation, input),
+            Some(Event::Bytes(incarnation, conn, bytes)) => {
+                self.feed(incarnation, Input::Received { conn, bytes: &bytes })
+            }
+            Some(Event::Connect(incarnation, ticket, ip)) => self.connect(incarnation, ticket, ip),
             None => {}
         }
         true
@@ -186,7 +188,7 @@ impl Network {
         }
     }
 
-    fn on_founding(&mut self, container: usize, founders: Vec<ReplicaId>) {
+    fn on_bootstrap(&mut self, container: usize, founders: Vec<ReplicaId>) {
         let Container { project, ref name, .. } = self.containers[container];
         if *self.projects[project].founders.get_or_insert(founders.clone()) != founders {
             self.wrong(format!("{name} founds a second cluster"));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::server::io::{Input, KnownServers};
-use crate::sim::host::site::{replica_id, server_id};
+use crate::sim::host::machine::{replica_id, server_id};
 
 use super::containers::Container;
 use super::{Event, Network, TICK};
@@ -84,11 +84,11 @@ impl Network {
 
     fn stop(&mut self, container: usize, is_graceful: bool) {
         self.containers[container].is_wanted = false;
-        for life in self.lives_of(container) {
-            if is_graceful && self.processes.get(&life).is_some_and(|process| process.is_server()) {
-                self.feed(life, Input::Stop);
+        for incarnation in self.incarnations_of(container) {
+            if is_graceful && self.processes.get(&incarnation).is_some_and(|process| process.is_server()) {
+                self.feed(incarnation, Input::Stop);
             } else {
-                self.kill(life);
+                self.kill(incarnation);
             }
         }
     }
@@ -118,11 +118,11 @@ impl Network {
     fn scale_down(&mut self, server: usize) {
         self.containers[server].is_wanted = false;
         let request = format!("DELETE /v1/operator/raft/peer?id={}", server_id(server));
-        for life in self.lives_of(server) {
-            if self.processes.get(&life).is_some_and(|process| process.is_server()) && self.rng.chance(1, 2) {
-                self.call(life, &request, "");
+        for incarnation in self.incarnations_of(server) {
+            if self.processes.get(&incarnation).is_some_and(|process| process.is_server()) && self.rng.chance(1, 2) {
+                self.call(incarnation, &request, "");
             }
-            self.after(8 * TICK, Event::Input(life, Input::Stop));
+            self.after(8 * TICK, Event::Input(incarnation, Input::Stop));
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::sim::options::Options;
 use crate::state::{State, snapshot};
 
 use super::containers::address;
-use super::{Event, Life, Network};
+use super::{Event, Incarnation, Network};
 
 /// The wall clock at the start of a world, in nanoseconds.
 const START: i64 = 1_800_000_000_000_000_000;
@@ -28,7 +28,7 @@ const NO_ROUTE_AFTER: Duration = Duration::from_secs(3);
 
 /// The other end of a connection.
 enum Peer {
-    Remote(Life, ConnId),
+    Remote(Incarnation, ConnId),
     /// A local program, with the response so far, and whether it writes.
     Local(Vec<u8>, bool),
 }
@@ -59,8 +59,12 @@ impl Network {
         WallTime::from_unix_nanos(START + self.now.as_nanos().cast_signed())
     }
 
-    pub(super) fn lives_of(&self, container: usize) -> Vec<Life> {
-        self.processes.iter().filter(|(_, process)| process.container == container).map(|(life, _)| *life).collect()
+    pub(super) fn incarnations_of(&self, container: usize) -> Vec<Incarnation> {
+        self.processes
+            .iter()
+            .filter(|(_, process)| process.container == container)
+            .map(|(incarnation, _)| *incarnation)
+            .collect()
     }
 
     pub(super) fn start(&mut self, container: usize) {
@@ -83,14 +87,14 @@ impl Network {
         let (disk, founds_alone) = (&mut self.containers[container].volume.disk, settings.founds_at_once());
         let (is_empty, recovered, options) = (disk.is_empty(), disk.recover()?, Options::cluster(settings.seed));
         if founds_alone && is_empty {
-            self.on_founding(container, vec![settings.replica]);
+            self.on_bootstrap(container, vec![settings.replica]);
         }
         let (id, seed, limits, lease) = (settings.replica, settings.seed, options.replica(), options.lease);
         Engine::Raft.start(StartParams { id, seed, limits, recovered, founds_alone, lease, now: self.now })
     }
 
     fn spawn(&mut self, container: usize, settings: Settings, replica: Option<Box<dyn Replica + Send>>) {
-        let state = Arc::new(ArcSwap::new(replica.as_ref().map_or_else(|| Arc::new(State::new()), |it| it.root())));
+        let state = Arc::new(ArcSwap::new(replica.as_ref().map_or_else(|| Arc::new(State::new()), |it| it.state())));
         let process = Process {
             container,
             machine: Server::new(settings, Arc::clone(&state), self.now, self.wall()),
@@ -104,22 +108,22 @@ impl Network {
             has_exited: false,
             due: None,
         };
-        let life = self.number() as Life;
-        self.processes.insert(life, process);
-        self.feed(life, Input::Timeout);
+        let incarnation = self.number() as Incarnation;
+        self.processes.insert(incarnation, process);
+        self.feed(incarnation, Input::Timeout);
     }
 
     /// Ends a process. Its connections are reset, or fall silent as when its machine is gone.
-    pub(super) fn kill(&mut self, life: Life) {
-        let Some(process) = self.processes.remove(&life) else { return };
+    pub(super) fn kill(&mut self, incarnation: Incarnation) {
+        let Some(process) = self.processes.remove(&incarnation) else { return };
         let is_noticed = process.has_exited || self.rng.chance(1, 2);
         for peer in process.peers.into_values().filter(|_| is_noticed) {
-            if let Peer::Remote(life, conn) = peer {
+            if let Peer::Remote(incarnation, conn) = peer {
                 let error = "connection reset by peer".to_owned();
-                self.after(self.latency, Event::Input(life, Input::Failed { conn, error }));
+                self.after(self.latency, Event::Input(incarnation, Input::Failed { conn, error }));
             }
         }
-        if self.lives_of(process.container).is_empty() {
+        if self.incarnations_of(process.container).is_empty() {
             self.containers[process.container].ip = None;
         }
     }
@@ -128,42 +132,49 @@ impl Network {
     pub(super) fn call_agents(&mut self) {
         let is_idle =
             |it: &Process| !it.is_server() && it.accepts && !it.peers.values().any(|it| matches!(it, Peer::Local(..)));
-        let idle: Vec<_> =
-            self.processes.iter().filter(|(_, it)| is_idle(it)).map(|(life, it)| (*life, it.container)).collect();
-        for (life, container) in idle {
+        let idle: Vec<_> = self
+            .processes
+            .iter()
+            .filter(|(_, it)| is_idle(it))
+            .map(|(incarnation, it)| (*incarnation, it.container))
+            .collect();
+        for (incarnation, container) in idle {
             let (project, is_server) = (self.containers[container].project, self.containers[container].is_server);
             match self.rng.below(if is_server { 8 } else { 4 }) {
-                0 => self.call(life, "GET /v1/vars?stale", ""),
-                1..=3 => self.call(life, &format!("PUT /v1/var/project{project}/key"), r#"{"Items":{"k":"v"}}"#),
+                0 => self.call(incarnation, "GET /v1/vars?stale", ""),
+                1..=3 => self.call(incarnation, &format!("PUT /v1/var/project{project}/key"), r#"{"Items":{"k":"v"}}"#),
                 _ => {}
             }
         }
     }
 
     /// Makes an HTTP request at a process, from its own container.
-    pub(super) fn call(&mut self, life: Life, request: &str, body: &str) {
+    pub(super) fn call(&mut self, incarnation: Incarnation, request: &str, body: &str) {
         let conn = ConnId(self.number());
-        let Some(process) = self.processes.get_mut(&life) else { return };
+        let Some(process) = self.processes.get_mut(&incarnation) else { return };
         process.peers.insert(conn, Peer::Local(Vec::new(), request.starts_with("PUT")));
-        self.feed(life, Input::Accepted { conn, listener: Listener::Http, peer: ([127, 0, 0, 1], 40_000).into() });
+        self.feed(
+            incarnation,
+            Input::Accepted { conn, listener: Listener::Http, peer: ([127, 0, 0, 1], 40_000).into() },
+        );
         let head =
             format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}", body.len());
-        self.feed(life, Input::Received { conn, bytes: format!("{head}\r\n\r\n{body}").as_bytes() });
+        self.feed(incarnation, Input::Received { conn, bytes: format!("{head}\r\n\r\n{body}").as_bytes() });
     }
 
     /// Completes a dial that has arrived at an address.
-    pub(super) fn connect(&mut self, from: Life, ticket: u64, ip: u8) {
+    pub(super) fn connect(&mut self, from: Incarnation, ticket: u64, ip: u8) {
         let [near, far] = [(); 2].map(|()| ConnId(self.number()));
         let Some(own_ip) = self.processes.get(&from).and_then(|it| self.containers[it.container].ip) else { return };
         let is_there = |process: &Process| self.containers[process.container].ip == Some(ip);
         let server = self.processes.iter().find(|(_, it)| is_there(it) && it.is_server() && it.accepts);
-        let Some(to) = server.map(|(life, _)| *life) else {
+        let Some(to) = server.map(|(incarnation, _)| *incarnation) else {
             let wait = if self.processes.values().any(is_there) { self.latency } else { NO_ROUTE_AFTER };
             return self
                 .after(wait, Event::Input(from, Input::DialFailed { ticket, error: "nobody is there".to_owned() }));
         };
-        for (life, conn, peer) in [(from, near, Peer::Remote(to, far)), (to, far, Peer::Remote(from, near))] {
-            self.processes.entry(life).and_modify(|process| drop(process.peers.insert(conn, peer)));
+        for (incarnation, conn, peer) in [(from, near, Peer::Remote(to, far)), (to, far, Peer::Remote(from, near))] {
+            self.processes.entry(incarnation).and_modify(|process| drop(process.peers.insert(conn, peer)));
         }
         self.feed(from, Input::Dialled { ticket, conn: near, peer: address(ip) });
         self.feed(
@@ -172,18 +183,18 @@ impl Network {
         );
     }
 
-    pub(super) fn on_timeout(&mut self, life: Life) {
+    pub(super) fn on_timeout(&mut self, incarnation: Incarnation) {
         let (now, wall) = (self.now, self.wall());
-        let Some(process) = self.processes.get_mut(&life) else { return };
+        let Some(process) = self.processes.get_mut(&incarnation) else { return };
         if let Some(replica) = process.replica.as_mut().filter(|it| it.poll_timeout().is_some_and(|at| at <= now)) {
             replica.handle_input(now, wall, consensus::Input::Timeout);
         }
-        self.feed(life, Input::Timeout);
+        self.feed(incarnation, Input::Timeout);
     }
 
     /// Passes an input to a process, and performs everything that follows from it.
-    pub(super) fn feed(&mut self, life: Life, input: Input<'_>) {
-        let Some(mut process) = self.processes.remove(&life) else { return };
+    pub(super) fn feed(&mut self, incarnation: Incarnation, input: Input<'_>) {
+        let Some(mut process) = self.processes.remove(&incarnation) else { return };
         let (now, wall) = (self.now, self.wall());
         if let Input::Failed { conn, .. } = &input {
             process.peers.remove(conn);
@@ -191,7 +202,7 @@ impl Network {
         process.machine.handle_input(now, wall, input);
         loop {
             if let Some(output) = process.machine.poll_output() {
-                self.perform(life, &mut process, output);
+                self.perform(incarnation, &mut process, output);
             } else if let Some(output) = process.replica.as_mut().and_then(|replica| replica.poll_output()) {
                 self.perform_for_replica(&mut process, output);
             } else if let Some(input) = process.follow_ups.pop_front() {
@@ -205,9 +216,9 @@ impl Network {
         let earliest = now + Duration::from_micros(10);
         process.due = process.machine.poll_timeout().into_iter().chain(of_replica).min().map(|at| at.max(earliest));
         let has_exited = process.has_exited;
-        self.processes.insert(life, process);
+        self.processes.insert(incarnation, process);
         if has_exited {
-            self.kill(life);
+            self.kill(incarnation);
         }
     }
 
@@ -216,7 +227,9 @@ impl Network {
             let bytes = bytes.to_vec();
             process.machine.sent(self.now, conn, bytes.len());
             match process.peers.get_mut(&conn) {
-                Some(Peer::Remote(life, far)) => self.after(self.latency, Event::Bytes(*life, *far, bytes)),
+                Some(Peer::Remote(incarnation, far)) => {
+                    self.after(self.latency, Event::Bytes(*incarnation, *far, bytes))
+                }
                 Some(Peer::Local(response, _)) => response.extend(bytes),
                 None => {}
             }
@@ -229,7 +242,7 @@ impl Network {
         }
     }
 
-    fn perform(&mut self, life: Life, process: &mut Process, output: Output) {
+    fn perform(&mut self, incarnation: Incarnation, process: &mut Process, output: Output) {
         let container = process.container;
         match output {
             Output::Flush(conn) => self.flush(process, conn),
@@ -238,7 +251,9 @@ impl Network {
                     self.flush(process, conn);
                 }
                 match process.peers.remove(&conn) {
-                    Some(Peer::Remote(life, conn)) => self.after(self.latency, Event::Input(life, Input::Eof { conn })),
+                    Some(Peer::Remote(incarnation, conn)) => {
+                        self.after(self.latency, Event::Input(incarnation, Input::Eof { conn }))
+                    }
                     Some(Peer::Local(bytes, is_write)) => {
                         self.on_response(container, is_write, &String::from_utf8_lossy(&bytes))
                     }
@@ -252,7 +267,7 @@ impl Network {
             Output::MakeSigningKey { key_id, fresh } => {
                 process.follow_ups.extend(self.containers[container].volume.load_keys(&mut self.rng, key_id, fresh))
             }
-            Output::Cluster(output) => self.perform_for_cluster(life, process, output),
+            Output::Cluster(output) => self.perform_for_cluster(incarnation, process, output),
             Output::RememberServers(known) => self.containers[container].known_servers = *known,
             Output::Log { text, .. } if self.log.is_some() => {
                 let (role, name) =
@@ -266,14 +281,14 @@ impl Network {
         }
     }
 
-    fn perform_for_cluster(&mut self, life: Life, process: &mut Process, output: ClusterOutput) {
+    fn perform_for_cluster(&mut self, incarnation: Incarnation, process: &mut Process, output: ClusterOutput) {
         let container = process.container;
         let volume = &mut self.containers[container].volume;
         let input = match output {
             ClusterOutput::Consensus(inputs) => {
                 for input in inputs {
                     if let consensus::Input::Raft(raft::Input::Bootstrap(voters)) = &input {
-                        self.on_founding(container, voters.clone());
+                        self.on_bootstrap(container, voters.clone());
                     }
                     self.hand_to_replica(process, input);
                 }
@@ -284,7 +299,7 @@ impl Network {
                 let first = self.rng.below(ips.len().max(1) as u64) as usize;
                 ips.rotate_left(first);
                 match ips.first() {
-                    Some(ip) => self.after(self.latency, Event::Connect(life, ticket, *ip)),
+                    Some(ip) => self.after(self.latency, Event::Connect(incarnation, ticket, *ip)),
                     None => {
                         process.follow_ups.push_back(Input::DialFailed { ticket, error: "no such host".to_owned() })
                     }
@@ -324,8 +339,8 @@ impl Network {
         let project = self.containers[process.container].project;
         let disk = &mut self.containers[process.container].volume.disk;
         let input = match output {
-            consensus::Output::Publish { root, notices } => {
-                root.into_iter().for_each(|root| process.state.store(root));
+            consensus::Output::Publish { state, notices } => {
+                state.into_iter().for_each(|state| process.state.store(state));
                 for notice in &notices {
                     if let Notice::Members(members) = notice {
                         // A change counts once it is complete.

@@ -181,7 +181,7 @@ impl State {
         let touched: BTreeSet<&Arc<str>> =
             applied.touched.keys.iter().filter_map(|key| by_node.get(key)).flatten().collect();
         let bindings = touched.into_iter().filter_map(|id| by_session.row(id));
-        let verdicts = self.judge(bindings.filter(|binding| binding.checks.ids().next().is_some()));
+        let verdicts = self.check(bindings.filter(|binding| binding.checks.ids().next().is_some()));
         let floor = self.kv.highest_floor();
         for (binding, fault) in verdicts {
             let cause = match (fault, binding.grace_end) {
@@ -216,7 +216,7 @@ impl State {
         for id in ids {
             let is_over = |it: &&Arc<Binding>| it.grace_end.is_some_and(|end| end <= at.time_unix_nanos);
             if let Some((_, Some(cause))) =
-                self.judge(self.kv.bindings.by_session.row(id).filter(is_over).into_iter()).pop()
+                self.check(self.kv.bindings.by_session.row(id).filter(is_over).into_iter()).pop()
             {
                 self.note_ending(at.index, id, cause);
             }
@@ -239,7 +239,7 @@ impl State {
     }
 
     /// Returns each binding with the reason why its checks end the session, if they do.
-    fn judge<'a>(&self, bindings: impl Iterator<Item = &'a Arc<Binding>>) -> Vec<(Arc<Binding>, Option<String>)> {
+    fn check<'a>(&self, bindings: impl Iterator<Item = &'a Arc<Binding>>) -> Vec<(Arc<Binding>, Option<String>)> {
         let (mut nodes, mut verdicts) = (BTreeMap::new(), Vec::new());
         for binding in bindings {
             let node_id = &binding.checks.node_id;
@@ -268,7 +268,7 @@ pub(in crate::state) const SECTION: Section = Section {
 /// Adds the bindings of the live sessions, which the section of the keys has carried over, and starts grace periods.
 fn reconcile(restored: &mut State, current: &State, Restoring { at, .. }: Restoring) {
     let bindings = restored.kv.bindings.by_session.rows().chain(current.kv.bindings.by_session.rows());
-    for (binding, fault) in restored.judge(bindings) {
+    for (binding, fault) in restored.check(bindings) {
         let grace_end = fault.map(|_| at.time_unix_nanos.saturating_add(RESTORE_GRACE));
         restored.kv.bindings.put(at.index, Binding { grace_end, ..Binding::clone(&binding) });
     }

@@ -44,7 +44,7 @@ wire_structs! {
         /// The key's name.
         key: Arc<str> = "k",
         /// The encrypted value; `None` for an empty one.
-        sealed: Option<EncryptedItems> = "v",
+        encrypted: Option<EncryptedItems> = "v",
         /// The client's flags.
         flags: u64 = "f",
         /// Number of times that the key got a new holder.
@@ -88,7 +88,7 @@ impl KvRow {
 
     /// Returns the key's share of the quota.
     pub(crate) fn usage(&self) -> VarUsage {
-        VarUsage::of_stored(&self.key, self.sealed.as_ref())
+        VarUsage::of_stored(&self.key, self.encrypted.as_ref())
     }
 }
 
@@ -136,7 +136,7 @@ impl Kv {
             self.usage -= old.usage();
         }
         self.usage += row.usage();
-        row.sealed = self.key_uses.replace(old.and_then(|old| old.sealed.as_ref()), row.sealed.as_ref());
+        row.encrypted = self.key_uses.replace(old.and_then(|old| old.encrypted.as_ref()), row.encrypted.as_ref());
         self.change_holder(&row.key, old.and_then(|old| old.session.as_ref()), row.session.as_ref());
         self.keys.put(index, Arc::clone(&row.key), Arc::new(row));
     }
@@ -145,7 +145,7 @@ impl Kv {
     fn remove(&mut self, index: Index, key: &str) -> Option<Arc<KvRow>> {
         let old = self.keys.remove(index, key)?;
         self.usage -= old.usage();
-        self.key_uses.replace(old.sealed.as_ref(), None);
+        self.key_uses.replace(old.encrypted.as_ref(), None);
         self.change_holder(&old.key, old.session.as_ref(), None);
         self.deleted = index;
         self.tombstones.add(&old.key, index);
@@ -205,7 +205,8 @@ impl State {
     /// Returns the keys whose values are encrypted under one of these keyring keys, from where re-encryption stopped.
     pub(crate) fn kv_under_keys<'a>(&'a self, key_ids: &'a [&str]) -> impl Iterator<Item = &'a Arc<KvRow>> {
         let rows = self.kv.keys.rows_from(&self.kv.reencrypted_to).chain(self.kv.keys.rows());
-        let is_under = |row: &&Arc<KvRow>| row.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
+        let is_under =
+            |row: &&Arc<KvRow>| row.encrypted.as_ref().is_some_and(|encrypted| key_ids.contains(&&*encrypted.key_id));
         // The count ends the search before it meets a key for the second time.
         rows.filter(is_under).take(self.kv.key_uses.total_under(key_ids))
     }

@@ -107,7 +107,9 @@ impl Kv {
         let one = match self.keys.row(&op.key) {
             _ if is_tree => None,
             Some(row) if is_read => Some(KvRow::clone(row)),
-            Some(row) => Some(KvRow { key: Arc::clone(&row.key), sealed: None, session: row.session.clone(), ..**row }),
+            Some(row) => {
+                Some(KvRow { key: Arc::clone(&row.key), encrypted: None, session: row.session.clone(), ..**row })
+            }
             None => is_read.then(|| KvRow { key: Arc::clone(&op.key), ..KvRow::default() }),
         };
         let tree = is_tree.then(|| self.keys.rows_under(&op.key, "")).into_iter().flatten();

@@ -135,7 +135,7 @@ impl Kv {
         session: Option<Arc<str>>,
         applied: &mut Applied,
     ) {
-        let has_value = |old: &KvRow| old.sealed == op.sealed || old.modify_index == op.same_at;
+        let has_value = |old: &KvRow| old.encrypted == op.encrypted || old.modify_index == op.same_at;
         if old.is_some_and(|old| old.flags == op.flags && old.session == session && has_value(old)) {
             return;
         }
@@ -143,7 +143,7 @@ impl Kv {
         let key = old.map_or(&op.key, |old| &old.key);
         let row = KvRow {
             key: Arc::clone(key),
-            sealed: op.sealed.clone(),
+            encrypted: op.encrypted.clone(),
             flags: op.flags,
             lock_index: old.map_or(0, |old| old.lock_index) + u64::from(is_new_holder),
             session,
@@ -189,7 +189,7 @@ impl Kv {
             self.reencrypted_to = Arc::clone(&item.key);
             let old = self.keys.row(&item.key).filter(|row| row.modify_index == item.modify_index).cloned();
             if let Some(old) = old {
-                let row = KvRow { sealed: Some(item.sealed.clone()), ..KvRow::clone(&old) };
+                let row = KvRow { encrypted: Some(item.encrypted.clone()), ..KvRow::clone(&old) };
                 self.store(self.keys.index(), Some(&old), row);
             }
         }

@@ -36,7 +36,7 @@ pub(crate) fn with_digests(
         copies.extend(holder.map(|holder| SecretCopy {
             holder: holder.key().into(),
             digest: Arc::from(&*digest),
-            sealed: encrypt(&digest, secret).unwrap_or_else(|| unencrypted(secret)),
+            encrypted: encrypt(&digest, secret).unwrap_or_else(|| unencrypted(secret)),
         }));
         *secret = digest;
     };

@@ -20,7 +20,7 @@ impl Conversion {
         self.0.extend(holder.map(|holder| SecretCopy {
             holder: holder.key().into(),
             digest: Arc::from(&*digest),
-            sealed: unencrypted(stored),
+            encrypted: unencrypted(stored),
         }));
         Some(digest)
     }

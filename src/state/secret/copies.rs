@@ -73,14 +73,14 @@ pub(in crate::state) struct SecretCopies {
 
 impl SecretCopies {
     pub(super) fn put(&mut self, mut copy: SecretCopy) {
-        let old = self.rows.get(&copy.holder).map(|old| &old.sealed);
-        copy.sealed = self.key_uses.replace(old, Some(&copy.sealed)).unwrap_or_default();
+        let old = self.rows.get(&copy.holder).map(|old| &old.encrypted);
+        copy.encrypted = self.key_uses.replace(old, Some(&copy.encrypted)).unwrap_or_default();
         self.rows.insert(Arc::clone(&copy.holder), copy);
     }
 
     fn remove(&mut self, key: &str) {
         if let Some(old) = self.rows.remove(key) {
-            self.key_uses.replace(Some(&old.sealed), None);
+            self.key_uses.replace(Some(&old.encrypted), None);
         }
     }
 
@@ -123,7 +123,7 @@ impl State {
     pub(crate) fn secret_copies_under<'a>(&'a self, key_ids: &'a [&str]) -> impl Iterator<Item = &'a SecretCopy> {
         // The count ends the search at once if there is nothing to find, as in most batches of a rotation.
         let count = self.secret_copies.key_uses.total_under(key_ids);
-        self.secret_copies.rows.values().filter(|copy| key_ids.contains(&&*copy.sealed.key_id)).take(count)
+        self.secret_copies.rows.values().filter(|copy| key_ids.contains(&&*copy.encrypted.key_id)).take(count)
     }
 
     /// Returns whether the holder of a copy has that secret now.

@@ -184,7 +184,7 @@ fn encode_outcome(e: &mut Encoder, outcome: &VarOutcome, keeps_items: bool) {
         VarOutcome::Ok(var) => (var_kind::OK, var.as_deref()),
         // A conflict whose items are too large to store becomes Nomad's empty conflict.
         VarOutcome::Conflict(var) => {
-            (var_kind::CONFLICT, var.as_deref().filter(|var| var.sealed.as_ref().is_none_or(is_small)))
+            (var_kind::CONFLICT, var.as_deref().filter(|var| var.encrypted.as_ref().is_none_or(is_small)))
         }
         VarOutcome::Refused(text) => {
             e.array(2);
@@ -202,15 +202,15 @@ fn encode_outcome(e: &mut Encoder, outcome: &VarOutcome, keeps_items: bool) {
     match var {
         None => e.nil(),
         // A retry carries the items that it wrote, so they need not be stored.
-        Some(var) if kind == var_kind::OK && !(keeps_items && var.sealed.as_ref().is_none_or(is_small)) => {
-            encode_var(&Var { sealed: None, ..var.clone() }, e);
+        Some(var) if kind == var_kind::OK && !(keeps_items && var.encrypted.as_ref().is_none_or(is_small)) => {
+            encode_var(&Var { encrypted: None, ..var.clone() }, e);
         }
         Some(var) => encode_var(var, e),
     }
 }
 
-fn is_small(sealed: &EncryptedItems) -> bool {
-    sealed.bytes.0.len() <= KEPT_ITEMS_BYTES
+fn is_small(encrypted: &EncryptedItems) -> bool {
+    encrypted.bytes.0.len() <= KEPT_ITEMS_BYTES
 }
 
 fn decode_outcome(d: &mut Decoder<'_>) -> Decoded<VarOutcome> {

@@ -168,8 +168,8 @@ impl RowChecker {
         let mut row = d.clone();
         fields(d, 2, |d| match d.u64()? {
             ROW_KEY => {
-                let KvRow { key, session, sealed, .. } = KvRow::decode(d)?;
-                self.summary.used_keys.extend(sealed.map(|sealed| sealed.key_id));
+                let KvRow { key, session, encrypted, .. } = KvRow::decode(d)?;
+                self.summary.used_keys.extend(encrypted.map(|encrypted| encrypted.key_id));
                 self.summary.consul_keys += 1;
                 let has_no_holder = session.is_some_and(|id| self.references.lacks(Kind::KvSession, &id));
                 Ok(follows(&mut self.last, &key) && !has_no_holder)

@@ -62,11 +62,11 @@ const GONE: &str = "RPC Error:: 409,attempting to modify locked variable";
 fn lock_is_acquired_and_released() {
     let mut world = World::default();
     world.after(1, all([set("a")]));
-    let applied = world.after(2, all([VarOp { sealed: None, ..acquire("a", ID) }]));
+    let applied = world.after(2, all([VarOp { encrypted: None, ..acquire("a", ID) }]));
     assert_eq!(outcomes(&applied), [VarOutcome::Ok(world.state.var("default", "a").cloned())]);
     let var = world.var("a");
     assert_eq!((var.create_index, var.modify_index, var.fence), (1, 2, 2));
-    assert_eq!(var.sealed, None, "no items given: emptied");
+    assert_eq!(var.encrypted, None, "no items given: emptied");
     let lock = world.lock("a").unwrap();
     let expected = VarLock {
         id: ID.into(),
@@ -87,7 +87,7 @@ fn lock_is_acquired_and_released() {
     world.after(4, all([release("a", ID)]));
     let var = world.var("a");
     assert_eq!((var.modify_index, var.modify_time), (4, written.modify_time), "ModifyTime stays");
-    assert_eq!((&var.sealed, var.fence, &var.lock), (&written.sealed, 2, &None));
+    assert_eq!((&var.encrypted, var.fence, &var.lock), (&written.encrypted, 2, &None));
     assert_eq!((world.state.next_lock_due(), world.state.lock_count()), (None, 0));
 }
 
@@ -95,10 +95,11 @@ fn lock_is_acquired_and_released() {
 fn holder_reacquires_its_lock_with_the_same_fence() {
     let mut world = World::default();
     world.after(1, all([acquire("a", ID)]));
-    let again = VarOp { sealed: Some(sealed("k1", "x")), ttl: 20 * SECOND, owner: "me".into(), ..acquire("a", ID) };
+    let again =
+        VarOp { encrypted: Some(encrypted("k1", "x")), ttl: 20 * SECOND, owner: "me".into(), ..acquire("a", ID) };
     world.after(9, all([again]));
     let (var, lock) = (world.var("a"), world.lock("a").unwrap());
-    assert_eq!((var.sealed.as_ref(), var.fence, var.modify_index), (Some(&sealed("k1", "x")), 1, 2));
+    assert_eq!((var.encrypted.as_ref(), var.fence, var.modify_index), (Some(&encrypted("k1", "x")), 1, 2));
     // The peers do not restart the time.
     assert_eq!((lock.since, lock.deadline), (START + SECOND, START + 29 * SECOND));
     assert_eq!((lock.ttl, &*lock.owner), (20 * SECOND, "me"));

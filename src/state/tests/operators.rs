@@ -25,8 +25,8 @@ fn root_key(id: &str, rekey: bool) -> Command {
 }
 
 fn variable(path: &str, key_id: &str) -> Command {
-    let sealed = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![7; 40].into()) });
-    let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
+    let encrypted = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![7; 40].into()) });
+    let op = VarOp { namespace: "default".into(), path: path.into(), encrypted, ..VarOp::default() };
     Command::VarApply(VarApply { ops: vec![op] })
 }
 

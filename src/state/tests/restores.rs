@@ -108,7 +108,7 @@ fn live_locks_stay_with_their_holders_and_ended_ones_do_not_return() {
     let elsewhere = VarOp { namespace: "x".into(), ..acquire("new", OTHER) };
     world.apply(namespace("x"));
     assert!(world.takes(elsewhere) && world.takes(release("ended", ID)) && world.takes(release("passed", ID)));
-    let later = |path| VarOp { sealed: Some(sealed("k1", "later")), ..acquire(path, OTHER) };
+    let later = |path| VarOp { encrypted: Some(encrypted("k1", "later")), ..acquire(path, OTHER) };
     assert!(world.takes(later("passed")) && world.takes(later("taken")) && world.takes(later("new")));
     let fence = world.var("passed").fence;
     world.restore(&saved, MIN_INDEX);
@@ -117,7 +117,7 @@ fn live_locks_stay_with_their_holders_and_ended_ones_do_not_return() {
         assert!(world.renews(path, holder) && !world.takes(acquire(path, other)), "{path}");
     }
     assert!(!world.renews("ended", ID) && world.var("ended").lock.is_none());
-    assert_eq!((&world.var("taken").sealed, &world.var("new").sealed), (&Some(sealed("k1", "new")), &None));
+    assert_eq!((&world.var("taken").encrypted, &world.var("new").encrypted), (&Some(encrypted("k1", "new")), &None));
     assert!(world.state.var("x", "new").is_some() && world.state.namespace("x").is_some());
     assert!(world.takes(fenced(fence, under(OTHER, set("passed")))));
 }

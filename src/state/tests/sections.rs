@@ -80,7 +80,7 @@ fn fence_row(key: &str, fence: u64) -> Vec<u8> {
 fn small() -> World {
     let mut world = World::of([
         all([set("a"), VarOp { namespace: "other".into(), ..set("z") }]),
-        all([acquire("held", ID), acquire("graced", OTHER), VarOp { sealed: None, ..acquire("empty", ID) }]),
+        all([acquire("held", ID), acquire("graced", OTHER), VarOp { encrypted: None, ..acquire("empty", ID) }]),
         Command::LocksGrace { grace: 14 * SECOND + SECOND / 2 },
         all([acquire("freed", ID), release("freed", ID)]),
         all([delete("freed"), fenced(77, delete("never"))]),
@@ -107,7 +107,7 @@ fn everything_of_a_variable_is_kept() {
     // Texts are shared again.
     let shared = rows(&again);
     assert!(Arc::ptr_eq(&shared[0].namespace, &shared[1].namespace));
-    let key = |nth: usize| &shared[nth].sealed.as_ref().unwrap().key_id;
+    let key = |nth: usize| &shared[nth].encrypted.as_ref().unwrap().key_id;
     assert!(Arc::ptr_eq(key(0), key(shared.len() - 1)));
 }
 
@@ -115,7 +115,7 @@ fn everything_of_a_variable_is_kept() {
 fn each_detail_changes_the_digest() {
     let world = small();
     let changes: [fn(&mut World); 6] = [
-        |world| drop(world.ok(VarOp { sealed: Some(sealed("k2", "new")), ..set("a") })),
+        |world| drop(world.ok(VarOp { encrypted: Some(encrypted("k2", "new")), ..set("a") })),
         |world| drop(world.apply(Command::LockRenew(world.var("held").lock_name().unwrap()))),
         |world| drop(world.ok(fenced(78, delete("never")))),
         |world| world.state.vars.fences.raise_floor(4),

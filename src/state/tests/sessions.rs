@@ -54,9 +54,11 @@ fn open(server_id: &str) -> Command {
 }
 
 fn write(kind: VarOpKind, path: &str, check_index: u64) -> Command {
-    let sealed = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(b"sealed".as_slice().into()) });
+    let encrypted = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(b"sealed".as_slice().into()) });
     let (namespace, path) = ("default".into(), path.into());
-    Command::VarApply(VarApply { ops: vec![VarOp { kind, namespace, path, sealed, check_index, ..VarOp::default() }] })
+    Command::VarApply(VarApply {
+        ops: vec![VarOp { kind, namespace, path, encrypted, check_index, ..VarOp::default() }],
+    })
 }
 
 fn stamp(session: u64, sequence: u64, acknowledged_below: u64) -> SessionStamp {
@@ -247,7 +249,7 @@ fn stored_conflict_omits_large_items() {
     let id = rig.open();
     let mut large = write(VarOpKind::Set, "large", 0);
     if let Command::VarApply(apply) = &mut large {
-        apply.ops[0].sealed.as_mut().unwrap().bytes = SharedBytes(vec![1; 500_000].into());
+        apply.ops[0].encrypted.as_mut().unwrap().bytes = SharedBytes(vec![1; 500_000].into());
     }
     rig.apply(Some(stamp(id, 1, 1)), large);
     rig.set(stamp(id, 2, 1), "small");

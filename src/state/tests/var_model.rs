@@ -23,8 +23,8 @@ fn lock_id() -> impl Strategy<Value = &'static str> {
 }
 
 fn items() -> impl Strategy<Value = Option<EncryptedItems>> {
-    let sealed = (select(vec!["k1", "k2"]), "[xyz]").prop_map(|(key, items)| sealed(key, &items));
-    prop::option::weighted(0.9, sealed)
+    let encrypted = (select(vec!["k1", "k2"]), "[xyz]").prop_map(|(key, items)| encrypted(key, &items));
+    prop::option::weighted(0.9, encrypted)
 }
 
 fn write() -> impl Strategy<Value = VarOp> {
@@ -33,11 +33,11 @@ fn write() -> impl Strategy<Value = VarOp> {
     let fence = prop_oneof![4 => Just(0u64), 2 => 1u64..40, 1 => Just(u64::MAX)];
     let times = (0i64..30, 0i64..10, any::<bool>());
     (kind, path(), items(), prop_oneof![Just(0u64), 1u64..40], lock_id(), times, fence).prop_map(
-        |(kind, path, sealed, check_index, lock_id, (ttl, delay, keep_items), fence)| VarOp {
+        |(kind, path, encrypted, check_index, lock_id, (ttl, delay, keep_items), fence)| VarOp {
             kind,
             namespace: if path == "c" { "other" } else { "default" }.into(),
             path: path.into(),
-            sealed,
+            encrypted,
             check_index,
             lock_id: lock_id.into(),
             ttl: ttl * SECOND,
@@ -62,7 +62,7 @@ fn reseal() -> impl Strategy<Value = ReencryptedVar> {
         namespace: "default".into(),
         path: path.into(),
         modify_index,
-        sealed: sealed(key, "again"),
+        encrypted: encrypted(key, "again"),
     })
 }
 
@@ -131,7 +131,7 @@ impl Model {
                 for item in items {
                     let row = self.rows.get_mut(&(item.namespace.to_string(), item.path.to_string()));
                     if let Some(var) = row.filter(|var| var.modify_index == item.modify_index) {
-                        var.sealed = Some(item.sealed.clone());
+                        var.encrypted = Some(item.encrypted.clone());
                     }
                 }
             }
@@ -192,7 +192,7 @@ impl Model {
         }
         row.modify_time = now;
         if !(is_there && op.keep_items && op.kind == LockAcquire) {
-            row.sealed = op.sealed.clone();
+            row.encrypted = op.encrypted.clone();
         }
         if op.kind == LockAcquire {
             row.lock = Some(Arc::new(VarLock {
@@ -247,17 +247,17 @@ fn check_step(before: &State, after: &State, applied: &Applied) {
     assert_eq!(after.next_lock_due(), first_due);
     assert_eq!(after.lock_count(), after.locked_vars().count());
     for key in ["k1", "k2", "k3"] {
-        let is_under = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| &*sealed.key_id == key);
+        let is_under = |var: &&Arc<Var>| var.encrypted.as_ref().is_some_and(|encrypted| &*encrypted.key_id == key);
         assert_eq!(after.is_key_used(key), rows(after).iter().any(|var| is_under(&var)));
-        let sealed = rows(after).iter().filter(|var| var.sealed.is_some()).count();
-        assert_eq!(after.vars_not_under(key, 99).len(), sealed - rows(after).iter().filter(is_under).count());
+        let encrypted = rows(after).iter().filter(|var| var.encrypted.is_some()).count();
+        assert_eq!(after.vars_not_under(key, 99).len(), encrypted - rows(after).iter().filter(is_under).count());
     }
 }
 
 /// Amounts on accounts, as items that anybody can read.
 fn amount(state: &State, account: &str) -> (i64, u64) {
     let var = state.var("default", account).unwrap();
-    let text = std::str::from_utf8(&var.sealed.as_ref().unwrap().bytes.0).unwrap();
+    let text = std::str::from_utf8(&var.encrypted.as_ref().unwrap().bytes.0).unwrap();
     (text.parse().unwrap(), var.modify_index)
 }
 
@@ -309,7 +309,7 @@ proptest! {
     fn transfers_keep_the_sum(transfers in prop::collection::vec((0usize..3, 0usize..3, 1i64..50, 0usize..4), 0..60)) {
         const ACCOUNTS: [&str; 3] = ["account/1", "account/2", "account/3"];
         let account = |name: &str, amount: i64, check_index: u64| VarOp {
-            sealed: Some(sealed("k1", &amount.to_string())),
+            encrypted: Some(encrypted("k1", &amount.to_string())),
             ..cas(name, check_index)
         };
         let mut world = World::of([all(ACCOUNTS.map(|name| account(name, 100, 0)))]);

@@ -11,7 +11,7 @@ pub(super) const ID: &str = "0c5fc1d0-0000-4000-8000-000000000001";
 pub(super) const OTHER: &str = "0c5fc1d0-0000-4000-8000-000000000002";
 pub(super) const SECOND: i64 = 1_000_000_000;
 
-pub(super) fn sealed(key_id: &str, items: &str) -> EncryptedItems {
+pub(super) fn encrypted(key_id: &str, items: &str) -> EncryptedItems {
     EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(items.as_bytes().into()) }
 }
 
@@ -22,7 +22,7 @@ pub(super) fn op(kind: VarOpKind, path: &str) -> VarOp {
         kind,
         namespace: "default".into(),
         path: path.into(),
-        sealed: writes.then(|| sealed("k1", "new")),
+        encrypted: writes.then(|| encrypted("k1", "new")),
         ..VarOp::default()
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn outcomes(applied: &Applied) -> Vec<VarOutcome> {
 }
 
 fn items(var: &Var) -> Option<&[u8]> {
-    var.sealed.as_ref().map(|sealed| &sealed.bytes.0[..])
+    var.encrypted.as_ref().map(|encrypted| &encrypted.bytes.0[..])
 }
 
 /// Expected outcome of a write.
@@ -205,7 +205,7 @@ fn each_operation_has_the_expected_outcome_in_each_lock_state() {
 fn update_keeps_create_index_and_time() {
     let mut world = World::default();
     world.ok(set("a"));
-    let var = world.ok(VarOp { sealed: Some(sealed("k2", "other")), ..set("a") }).unwrap();
+    let var = world.ok(VarOp { encrypted: Some(encrypted("k2", "other")), ..set("a") }).unwrap();
     assert_eq!((var.create_index, var.create_time), (1, time_at(1)));
     assert_eq!((var.modify_index, var.modify_time), (2, time_at(2)));
     assert_eq!((items(&var), &*var.namespace, &*var.path), (Some(&b"other"[..]), "default", "a"));
@@ -216,7 +216,7 @@ fn update_keeps_create_index_and_time() {
     let var = world.ok(set("a")).unwrap();
     assert_eq!((var.create_index, var.create_time), (4, time_at(4)), "a new one");
     // Nobody sends this; it is no reason to fall over.
-    let var = world.ok(VarOp { sealed: None, ..set("a") }).unwrap();
+    let var = world.ok(VarOp { encrypted: None, ..set("a") }).unwrap();
     assert_eq!(items(&var), None);
 }
 
@@ -269,7 +269,7 @@ fn transaction_applies_all_operations_or_none() {
         assert_eq!(world.state.vars_index(), Index(2));
         assert!(!world.state.is_key_used("k9"));
     }
-    let other_key = VarOp { sealed: Some(sealed("k2", "moved")), ..cas("b", 0) };
+    let other_key = VarOp { encrypted: Some(encrypted("k2", "moved")), ..cas("b", 0) };
     let applied = world.apply(all([delete("a"), other_key, release("held", ID), cas("b", 3)]));
     let done = outcomes(&applied);
     assert!(done.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))), "{done:?}");
@@ -333,7 +333,7 @@ fn variable_events_contain_no_items_or_lock_ids() {
 #[test]
 fn encryption_key_usage_is_tracked() {
     let mut world = World::default();
-    let under_key = |key: &str, path: &str| VarOp { sealed: Some(sealed(key, "x")), ..set(path) };
+    let under_key = |key: &str, path: &str| VarOp { encrypted: Some(encrypted(key, "x")), ..set(path) };
     let used = |world: &World| ["k1", "k2", "k3"].map(|key| world.state.is_key_used(key));
     assert_eq!(used(&world), [false; 3]);
     for op in [under_key("k1", "a"), under_key("k1", "b"), under_key("k2", "c"), acquire("d", ID)] {
@@ -347,13 +347,13 @@ fn encryption_key_usage_is_tracked() {
     assert_eq!(paths(&world, "k2", 2), ["a", "b"]);
     assert_eq!(paths(&world, "k3", 9), ["a", "b", "c", "d"]);
     assert!(Arc::ptr_eq(
-        &world.var("a").sealed.as_ref().unwrap().key_id,
-        &world.var("d").sealed.as_ref().unwrap().key_id
+        &world.var("a").encrypted.as_ref().unwrap().key_id,
+        &world.var("d").encrypted.as_ref().unwrap().key_id
     ));
     world.ok(under_key("k2", "a"));
     world.ok(delete("b"));
     assert_eq!(used(&world), [true, true, false]);
-    world.ok(VarOp { sealed: None, ..acquire("d", ID) });
+    world.ok(VarOp { encrypted: None, ..acquire("d", ID) });
     assert_eq!((used(&world), paths(&world, "k2", 9)), ([false, true, false], vec![]), "no items, no key");
 }
 
@@ -365,7 +365,7 @@ fn reencryption_changes_only_the_ciphertext() {
         namespace: "default".into(),
         path: path.into(),
         modify_index,
-        sealed: sealed("k2", "again"),
+        encrypted: encrypted("k2", "again"),
     };
     // `c` was written since it was read, `d` is not there any more.
     let applied =
@@ -374,8 +374,8 @@ fn reencryption_changes_only_the_ciphertext() {
     assert_eq!(world.state.vars_index(), index);
     for (old, new) in before.iter().zip(rows(&world.state)) {
         let resealed = &*old.path != "c";
-        assert_eq!(new.sealed == Some(sealed("k2", "again")), resealed, "{}", old.path);
-        assert_eq!(Var { sealed: None, ..Var::clone(old) }, Var { sealed: None, ..Var::clone(&new) });
+        assert_eq!(new.encrypted == Some(encrypted("k2", "again")), resealed, "{}", old.path);
+        assert_eq!(Var { encrypted: None, ..Var::clone(old) }, Var { encrypted: None, ..Var::clone(&new) });
     }
     assert!(world.state.is_key_used("k2"));
     assert_eq!(world.state.vars_not_under("k2", 9).len(), 1);

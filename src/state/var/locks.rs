@@ -209,8 +209,8 @@ impl Vars {
             let key = key_of(&item.namespace, &item.path);
             let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };
             let var = Arc::clone(var);
-            let sealed = self.key_uses.replace(var.sealed.as_ref(), Some(&item.sealed));
-            self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
+            let encrypted = self.key_uses.replace(var.encrypted.as_ref(), Some(&item.encrypted));
+            self.replace_unseen(&key, Arc::new(Var { encrypted, ..without_items(&var) }));
         }
         Applied::default()
     }
@@ -240,7 +240,7 @@ pub(super) fn without_items(var: &Var) -> Var {
     Var {
         namespace: Arc::clone(&var.namespace),
         path: Arc::clone(&var.path),
-        sealed: None,
+        encrypted: None,
         lock: var.lock.clone(),
         ..*var
     }

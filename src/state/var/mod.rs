@@ -34,7 +34,7 @@ pub struct Var {
     /// The variable's path.
     pub path: Arc<str>,
     /// The encrypted items; `None` if a lock created the variable without any.
-    pub sealed: Option<EncryptedItems>,
+    pub encrypted: Option<EncryptedItems>,
     /// The lock on the variable, which stays held until its delay has passed.
     pub lock: Option<Arc<VarLock>>,
     /// Highest fence seen at this path, from the last lock acquisition or a fenced write; 0 for none.

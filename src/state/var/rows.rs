@@ -83,11 +83,12 @@ impl Vars {
         // Share the strings of namespaces and key IDs between variables.
         let namespace = last.map(|(_, last)| &last.namespace).filter(|last| ***last == *var.namespace);
         let namespace = Arc::clone(namespace.unwrap_or(&var.namespace));
-        let sealed = var.sealed.map(|sealed| EncryptedItems { key_id: self.key_uses.add(&sealed.key_id), ..sealed });
+        let encrypted =
+            var.encrypted.map(|encrypted| EncryptedItems { key_id: self.key_uses.add(&encrypted.key_id), ..encrypted });
         let lock = var.lock.clone();
         // A variable's own index may be below that of the table, which is restored apart.
         let index = Index(var.modify_index);
-        let row = Arc::new(Var { namespace, sealed, ..var });
+        let row = Arc::new(Var { namespace, encrypted, ..var });
         self.usage.change(None, Some(&row));
         self.table.put(index, key.as_str().into(), row);
         if lock.is_some() {
@@ -128,7 +129,7 @@ pub(in crate::state) fn encode_var(var: &Var, e: &mut Encoder) {
     e.array(VAR_FIELDS);
     e.str(&var.namespace);
     e.str(&var.path);
-    var.sealed.encode(e);
+    var.encrypted.encode(e);
     match &var.lock {
         Some(lock) => encode_lock(lock, e),
         None => e.nil(),
@@ -145,7 +146,7 @@ pub(in crate::state) fn decode_var(d: &mut Decoder<'_>) -> Decoded<Var> {
     Ok(Var {
         namespace: Msg::decode(d)?,
         path: Msg::decode(d)?,
-        sealed: Msg::decode(d)?,
+        encrypted: Msg::decode(d)?,
         lock: decode_lock(d)?,
         fence: d.u64()?,
         create_index: d.u64()?,
@@ -192,7 +193,7 @@ fn encode_for_nomad(var: &Var, newest: &str, e: &mut Encoder) {
     e.str("Path");
     e.str(&var.path);
     e.str("KeyID");
-    e.str(var.sealed.as_ref().map_or(newest, |sealed| &sealed.key_id));
+    e.str(var.encrypted.as_ref().map_or(newest, |encrypted| &encrypted.key_id));
     for (name, value) in [("CreateIndex", var.create_index), ("ModifyIndex", var.modify_index)] {
         e.str(name);
         e.u64(value);

@@ -162,8 +162,8 @@ impl Vars {
     pub(in crate::state) fn remove(&mut self, at: EntryPosition, key: &str, fence: u64, applied: &mut Applied) {
         let kept = self.table.key(key).map(Arc::clone);
         let (Some(removed), Some(kept)) = (self.table.remove(at.index, key), kept) else { return };
-        if let Some(sealed) = &removed.sealed {
-            self.key_uses.remove(&sealed.key_id);
+        if let Some(encrypted) = &removed.encrypted {
+            self.key_uses.remove(&encrypted.key_id);
         }
         self.usage.change(Some(&removed), None);
         self.deleted.add(Arc::clone(&kept), at.index);
@@ -200,8 +200,8 @@ impl Vars {
             assert!(var.create_index <= var.modify_index && var.modify_index <= self.table.index().0);
             assert!(self.fences.all().all(|(removed, _)| *removed != *key));
             *used.entry(Arc::clone(&var.namespace)).or_default() += VarUsage::of(var);
-            if let Some(sealed) = &var.sealed {
-                *counts.entry(Arc::clone(&sealed.key_id)).or_default() += 1;
+            if let Some(encrypted) = &var.encrypted {
+                *counts.entry(Arc::clone(&encrypted.key_id)).or_default() += 1;
             }
             if let Some(lock) = &var.lock {
                 assert!(!lock.id.is_empty() && var.fence > 0);
@@ -313,7 +313,8 @@ impl State {
     /// Returns up to `most` variables that are encrypted under one of these keys, ordered by namespace and path.
     pub(crate) fn vars_under_keys(&self, key_ids: &[&str], most: usize) -> Vec<Arc<Var>> {
         let there = self.vars.key_uses.total_under(key_ids);
-        let is_under = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
+        let is_under =
+            |var: &&Arc<Var>| var.encrypted.as_ref().is_some_and(|encrypted| key_ids.contains(&&*encrypted.key_id));
         // Stop once all of them are found, instead of scanning the rest of the table.
         self.vars.table.rows().filter(is_under).take(most.min(there)).cloned().collect()
     }

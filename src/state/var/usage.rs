@@ -20,12 +20,12 @@ pub(crate) struct VarUsage {
 impl VarUsage {
     /// Returns the usage of one variable.
     pub(crate) fn of(var: &Var) -> VarUsage {
-        VarUsage::of_stored(&var.path, var.sealed.as_ref())
+        VarUsage::of_stored(&var.path, var.encrypted.as_ref())
     }
 
     /// Returns the usage of a variable or a Consul key with this name and these contents.
-    pub(crate) fn of_stored(name: &str, sealed: Option<&EncryptedItems>) -> VarUsage {
-        VarUsage { variables: 1, bytes: (name.len() + sealed.map_or(0, |sealed| sealed.bytes.0.len())) as u64 }
+    pub(crate) fn of_stored(name: &str, encrypted: Option<&EncryptedItems>) -> VarUsage {
+        VarUsage { variables: 1, bytes: (name.len() + encrypted.map_or(0, |encrypted| encrypted.bytes.0.len())) as u64 }
     }
 }
 

@@ -161,7 +161,7 @@ impl Vars {
             let row = Var {
                 namespace: Arc::clone(namespace),
                 path: Arc::clone(&write.op.path),
-                sealed: None,
+                encrypted: None,
                 lock,
                 fence,
                 create_index: index,
@@ -169,18 +169,18 @@ impl Vars {
                 modify_index: index,
                 modify_time: now,
             };
-            let sealed = self.key_uses.replace(None, write.op.sealed.as_ref());
-            let row = Arc::new(Var { sealed, ..row });
+            let encrypted = self.key_uses.replace(None, write.op.encrypted.as_ref());
+            let row = Arc::new(Var { encrypted, ..row });
             self.insert(write.at, write.key, Arc::clone(&row), applied);
             return row;
         };
         let keeps = write.op.keep_items && write.op.kind == VarOpKind::LockAcquire;
-        let sealed = if keeps {
-            stored.sealed.clone()
+        let encrypted = if keeps {
+            stored.encrypted.clone()
         } else {
-            self.key_uses.replace(stored.sealed.as_ref(), write.op.sealed.as_ref())
+            self.key_uses.replace(stored.encrypted.as_ref(), write.op.encrypted.as_ref())
         };
-        let row = Var { sealed, lock, fence, modify_index: index, modify_time: now, ..without_items(stored) };
+        let row = Var { encrypted, lock, fence, modify_index: index, modify_time: now, ..without_items(stored) };
         let row = Arc::new(row);
         self.replace(write.at, write.key, Arc::clone(&row), applied);
         row

@@ -156,7 +156,7 @@ wire_structs! {
     }
 
     /// A server's reply to Holdfast.AgentService.
-    pub struct ServiceRights {
+    pub struct ServicePermissions {
         /// The servers' `consul.namespace`.
         namespace: String = "Namespace",
         has_acls: bool = "ACLs",
@@ -188,7 +188,7 @@ wire_structs! {
 
     /// The rights of a publication's token. The agent stores them for the times when no server answers.
     #[derive(Eq, Serialize, Deserialize)]
-    pub struct OwnRights {
+    pub struct OwnPermissions {
         /// The [`token_digest`] of the token.
         token_digest: String = "Digest",
         /// The servers' `consul.namespace`.

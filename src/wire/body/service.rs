@@ -279,9 +279,9 @@ wire_structs! {
             stores_checks: bool = "HoldfastStoresChecks",
             /// Whether only a lack of room has kept them from that.
             lacks_room: bool = "HoldfastLacksRoom",
-            /// The encoded `OwnRights` of the service token, if the servers have stored the checks or marked them as omitted.
+            /// The encoded `OwnPermissions` of the service token, if the servers have stored the checks or marked them as omitted.
             #[doc(hidden)]
-            own_rights: Raw = "HoldfastOwnRights",
+            own_permissions: Raw = "HoldfastOwnRights",
             /// The revision of the node's instances before the call, if the servers take Holdfast.ServicePublishPart.
             #[doc(hidden)]
             revision: Option<u64> = "HoldfastRevision",

@@ -24,7 +24,7 @@ wire_structs! {
         /// Identifies the key, and reveals nothing about it.
         id: String = "i",
         /// The key, encrypted under a key of the key ring.
-        sealed: EncryptedItems = "v",
+        encrypted: EncryptedItems = "v",
         /// Whether an administrator has seen the key.
         is_shown: bool = "s",
     }

@@ -120,7 +120,7 @@ wire_structs! {
         /// The key, or the prefix of [`KvVerb::DeleteTree`].
         key: Arc<str> = "k",
         /// The encrypted value; `None` for an empty one. Equal values under one keyring key have equal bytes.
-        sealed: Option<EncryptedItems> = "v",
+        encrypted: Option<EncryptedItems> = "v",
         /// The client's flags.
         flags: u64 = "f",
         /// The ModifyIndex that the verb demands. For [`KvVerb::DeleteTree`], if above 0: the index at which the
@@ -171,7 +171,7 @@ wire_structs! {
         /// ModifyIndex at which the value was read. A key that has been written since is skipped.
         modify_index: u64 = "m",
         /// The value, encrypted under the new keyring key.
-        sealed: EncryptedItems = "v",
+        encrypted: EncryptedItems = "v",
     }
 }
 

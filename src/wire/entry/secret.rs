@@ -16,7 +16,7 @@ wire_structs! {
         /// The digest that stands for the secret in the holder's row.
         digest: Arc<str> = "d",
         /// The secret. With an empty key ID, it still awaits its encryption.
-        sealed: EncryptedItems = "s",
+        encrypted: EncryptedItems = "s",
     }
 }
 

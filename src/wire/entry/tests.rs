@@ -48,7 +48,7 @@ fn strategy() -> impl Strategy<Value = DrainStrategy> {
     )
 }
 
-fn sealed() -> impl Strategy<Value = EncryptedItems> {
+fn encrypted() -> impl Strategy<Value = EncryptedItems> {
     (".{0,8}", bytes())
         .prop_map(|(key_id, bytes)| EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(bytes.0.into()) })
 }
@@ -58,19 +58,21 @@ fn var_op() -> impl Strategy<Value = VarOp> {
     let kind = prop::sample::select(vec![Set, Cas, Delete, DeleteCas, LockAcquire, LockRelease]);
     let texts = (".{0,8}", ".{0,20}", ".{0,36}", ".{0,8}");
     let numbers = (any::<u64>(), any::<i64>(), any::<i64>(), any::<u64>(), any::<bool>());
-    (kind, texts, option::of(sealed()), numbers).prop_map(
-        |(kind, (namespace, path, lock_id, owner), sealed, (check_index, ttl, lock_delay, fence, keep_items))| VarOp {
-            kind,
-            namespace: namespace.into(),
-            path: path.into(),
-            sealed,
-            check_index,
-            lock_id,
-            ttl,
-            lock_delay,
-            owner,
-            fence,
-            keep_items,
+    (kind, texts, option::of(encrypted()), numbers).prop_map(
+        |(kind, (namespace, path, lock_id, owner), encrypted, (check_index, ttl, lock_delay, fence, keep_items))| {
+            VarOp {
+                kind,
+                namespace: namespace.into(),
+                path: path.into(),
+                encrypted,
+                check_index,
+                lock_id,
+                ttl,
+                lock_delay,
+                owner,
+                fence,
+                keep_items,
+            }
         },
     )
 }
@@ -84,11 +86,8 @@ fn lock_name() -> impl Strategy<Value = LockName> {
 }
 
 fn resealed() -> impl Strategy<Value = ReencryptedVar> {
-    (".{0,8}", ".{0,20}", any::<u64>(), sealed()).prop_map(|(namespace, path, modify_index, sealed)| ReencryptedVar {
-        namespace: namespace.into(),
-        path: path.into(),
-        modify_index,
-        sealed,
+    (".{0,8}", ".{0,20}", any::<u64>(), encrypted()).prop_map(|(namespace, path, modify_index, encrypted)| {
+        ReencryptedVar { namespace: namespace.into(), path: path.into(), modify_index, encrypted }
     })
 }
 

@@ -74,7 +74,7 @@ wire_structs! {
         /// Never empty.
         path: Arc<str> = "p",
         /// The encrypted items, if any.
-        sealed: Option<EncryptedItems> = "s",
+        encrypted: Option<EncryptedItems> = "s",
         /// The ModifyIndex that a check-and-set demands.
         check_index: u64 = "c",
         /// ID of the lock to acquire or release, or of the lock under which the write is made.
@@ -113,6 +113,6 @@ wire_structs! {
         /// ModifyIndex at which the items were read. A variable that has been written since is skipped.
         modify_index: u64 = "m",
         /// The items, encrypted under the new key.
-        sealed: EncryptedItems = "s",
+        encrypted: EncryptedItems = "s",
     }
 }

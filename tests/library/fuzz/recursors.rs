@@ -54,8 +54,8 @@ fn server() -> Rig {
     let (mut rig, conn) = (Rig::with(settings), ConnId(1));
     // A leader takes a registration only once it has a key, a lease and its members.
     let signer = Signer::new("key", Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap().as_ref()).unwrap();
-    let sealer = VariableCipher::new(vec![EncryptionKey::derive("key", &[7; 32]).unwrap()], "key").unwrap();
-    rig.input(Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) });
+    let cipher = VariableCipher::new(vec![EncryptionKey::derive("key", &[7; 32]).unwrap()], "key").unwrap();
+    rig.input(Input::Keys { signer: Arc::new(signer), cipher: Arc::new(cipher) });
     let members = Membership { voters: vec![ReplicaId(1)], ..Membership::default() };
     rig.input(Input::Notices(vec![Notice::Lease(LEASE_FOR_EVER), Notice::Members(members)]));
     let head = format!("PUT /v1/catalog/register HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {}", HOSTED.len());

@@ -92,7 +92,8 @@ pub fn apply(state: &mut State, entry: &Entry) -> (ApplyResult, String) {
         short_hash(touched.as_bytes()),
         state.row_count(),
         state.newest_command(),
-        describe(&applied.result),
+        // The recordings have the name that this field had in the releases.
+        describe(&applied.result).replace("encrypted: ", "sealed: "),
     );
     (applied.result, line)
 }
@@ -229,7 +230,7 @@ fn fill_every_table(log: &mut Log, name: &str) {
     log.push(register(name));
     log.push(upsert_namespace(name));
     log.push(upsert_pool(name));
-    log.write([VarOp { sealed: Some(sealed(&key_id)), ..op(VarOpKind::Set, name) }]);
+    log.write([VarOp { encrypted: Some(encrypted(&key_id)), ..op(VarOpKind::Set, name) }]);
     log.write([acquire(&format!("{name}/lock"), "holder")]);
     log.write([VarOp { fence: 5_000, ..op(VarOpKind::Delete, &format!("{name}/deleted")) }]);
     let root = AclToken { kind: "management".into(), policies: None, roles: None, ..token(&format!("root-{name}")) };
@@ -297,8 +298,12 @@ fn variables(log: &mut Log) {
         create_time: START + 1,
         rekey: true,
     }));
-    let item =
-        ReencryptedVar { namespace: "default".into(), path: "x".into(), modify_index: fenced, sealed: sealed("key-b") };
+    let item = ReencryptedVar {
+        namespace: "default".into(),
+        path: "x".into(),
+        modify_index: fenced,
+        encrypted: encrypted("key-b"),
+    };
     log.push(Command::VarReseal { items: vec![item] });
     log.write([op(VarOpKind::Delete, "x")]);
     log.write([VarOp { fence: 699, ..op(VarOpKind::Set, "x") }]);
@@ -308,7 +313,7 @@ fn variables(log: &mut Log) {
 
 fn locks(log: &mut Log) {
     let lock = |id: &str| LockName { namespace: "default".into(), path: "x".into(), lock_id: id.into() };
-    log.write([VarOp { keep_items: true, sealed: None, ..acquire("x", "first") }]);
+    log.write([VarOp { keep_items: true, encrypted: None, ..acquire("x", "first") }]);
     log.write([acquire("x", "second")]);
     log.push(Command::LockRenew(lock("first")));
     log.push(Command::LockRenew(lock("second")));
@@ -454,7 +459,7 @@ fn consul(log: &mut Log) {
     let op = |verb, key: &str, session: &str| KvOp {
         verb,
         key: key.into(),
-        sealed: verb.writes().then(|| sealed("key-a")),
+        encrypted: verb.writes().then(|| encrypted("key-a")),
         flags: u64::MAX,
         session: session.into(),
         ..KvOp::default()
@@ -476,7 +481,7 @@ fn consul(log: &mut Log) {
     log.push(Command::KvApply(op(KvVerb::Set, "plain", "")));
     log.push(Command::KvApply(op(KvVerb::Cas, "plain", "")));
     log.push(Command::KvApply(op(KvVerb::Lock, "plain", "unknown")));
-    let items = vec![ReencryptedKey { key: "plain".into(), modify_index: index, sealed: sealed("key-z") }];
+    let items = vec![ReencryptedKey { key: "plain".into(), modify_index: index, encrypted: encrypted("key-z") }];
     log.push(Command::KvReseal { items });
     let ops = vec![
         op(KvVerb::CheckSession, "held/long", "long"),
@@ -611,7 +616,7 @@ fn secrets(log: &mut Log) {
     let digest_of = |secret: &str| format!("\u{1}{}", hex(digest(&SHA256, secret.as_bytes()).as_ref()));
     let copy = |holder: &str, secret: &str, key_id: &str| {
         let mut copy = SecretCopy::default();
-        (copy.holder, copy.digest, copy.sealed) = (holder.into(), digest_of(secret).into(), sealed(key_id));
+        (copy.holder, copy.digest, copy.encrypted) = (holder.into(), digest_of(secret).into(), encrypted(key_id));
         copy
     };
     let renew = |id: &str| {
@@ -698,14 +703,14 @@ fn register_with(id: &str, attribute: (&str, &str)) -> Command {
     Command::NodeRegister { node: Raw(e.out.into()) }
 }
 
-fn sealed(key_id: &str) -> EncryptedItems {
+fn encrypted(key_id: &str) -> EncryptedItems {
     EncryptedItems { key_id: key_id.into(), bytes: SharedBytes([&[0xff, 0], key_id.as_bytes()].concat().into()) }
 }
 
 fn op(kind: VarOpKind, path: &str) -> VarOp {
     let has_items = matches!(kind, VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire);
-    let sealed = has_items.then(|| sealed("key-a"));
-    VarOp { kind, namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() }
+    let encrypted = has_items.then(|| encrypted("key-a"));
+    VarOp { kind, namespace: "default".into(), path: path.into(), encrypted, ..VarOp::default() }
 }
 
 fn acquire(path: &str, lock_id: &str) -> VarOp {
@@ -1197,7 +1202,7 @@ fn histories(log: &mut Log) {
         versioned.terms.limits.bytes = bytes;
         Command::Versioned(versioned)
     };
-    let set = |path: &str| VarOp { sealed: Some(sealed("key-history")), ..op(VarOpKind::Set, path) };
+    let set = |path: &str| VarOp { encrypted: Some(encrypted("key-history")), ..op(VarOpKind::Set, path) };
     let erase =
         |path: &str, is_prefix| Command::HistoryErase { namespace: "default".into(), path: path.into(), is_prefix };
     log.write([set("h/a")]);
@@ -1206,12 +1211,12 @@ fn histories(log: &mut Log) {
     log.push(write(vec![op(VarOpKind::Delete, "h/b")], 1 << 20));
     log.push(write(vec![VarOp { keep_items: true, ..acquire("h/a", "holder") }], 1 << 20));
     log.push(write(vec![set("h/c")], 1 << 20));
-    log.push(write(vec![VarOp { sealed: None, ..acquire("h/c", "holder") }], 1 << 20));
+    log.push(write(vec![VarOp { encrypted: None, ..acquire("h/c", "holder") }], 1 << 20));
     let item = ReencryptedVar {
         namespace: "default".into(),
         path: "h/a".into(),
         modify_index: numbers[1],
-        sealed: sealed("key-next"),
+        encrypted: encrypted("key-next"),
     };
     log.push(Command::HistoryReseal { items: vec![item] });
     let saved = snapshot_bytes(&log.state);
@@ -1246,7 +1251,7 @@ fn serf_health(log: &mut Log) {
 fn own_restore(log: &mut Log) {
     let write = |path: &str, key: &str| {
         let mut versioned = Versioned::default();
-        let ops = vec![VarOp { sealed: Some(sealed(key)), ..op(VarOpKind::Set, path) }];
+        let ops = vec![VarOp { encrypted: Some(encrypted(key)), ..op(VarOpKind::Set, path) }];
         *versioned.command = Command::VarApply(VarApply { ops });
         (versioned.terms.limits.versions, versioned.terms.limits.bytes) = (3, 1 << 20);
         Command::Versioned(versioned)
@@ -1259,7 +1264,7 @@ fn own_restore(log: &mut Log) {
     for (id, is_shown, replaces) in
         [("one", true, ""), ("two", false, ""), ("one", false, "one"), ("two", false, "one")]
     {
-        let record = RecoveryRecord { cluster: id.into(), id: id.into(), sealed: sealed("key-next"), is_shown };
+        let record = RecoveryRecord { cluster: id.into(), id: id.into(), encrypted: encrypted("key-next"), is_shown };
         log.push(Command::RecoveryKeySet { record, replaces: replaces.into() });
     }
     log.push(Command::AclDeletePolicies { names: names(&["own"]) });
@@ -1353,7 +1358,7 @@ fn catalog_batches(log: &mut Log) {
 /// Makes room in the largest directory, by a write and by the leader. An erase, a write without a version and a restore
 /// are then recorded as losses.
 fn fair_histories(log: &mut Log) {
-    let set = |path: &str| VarOp { sealed: Some(sealed("key-next")), ..op(VarOpKind::Set, path) };
+    let set = |path: &str| VarOp { encrypted: Some(encrypted("key-next")), ..op(VarOpKind::Set, path) };
     let write = |op: VarOp, bytes: u64| {
         let mut versioned = Versioned::default();
         *versioned.command = Command::VarApply(VarApply { ops: vec![op] });

@@ -86,8 +86,8 @@ fn without_a_server_the_stored_permissions_judge_only_a_new_alias() {
         rig.restart_after(1);
         let rules = vec![OwnRule { namespace: "*".into(), name: name.into(), may_write: true }];
         let (token_digest, namespace) = (token_digest(&own), "default".into());
-        let rights = OwnRights { token_digest, namespace, has_acls, rules, ..Default::default() };
-        (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(Permissions(Box::new(rights)))), false);
+        let permissions = OwnPermissions { token_digest, namespace, has_acls, rules, ..Default::default() };
+        (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(Permissions(Box::new(permissions)))), false);
         rig.run(1);
         assert_eq!(rig.health() == Some(CheckStatus::Passing), passes, "{token} {name}");
     }

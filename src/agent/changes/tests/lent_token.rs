@@ -13,8 +13,10 @@ fn call(rig: &mut Rig, token: Option<&str>, mut request: AgentServiceRequest) ->
             Some((_, CallStep::Answer(result, _))) => return result.map(drop),
             Some((id, CallStep::Ask(_))) => {
                 let (accessor, writes_node) = (accessor.clone(), token == Some("admin"));
-                rig.changes
-                    .on_rights(id, ServiceRights { has_acls: true, accessor, writes_node, ..Default::default() });
+                rig.changes.on_permissions(
+                    id,
+                    ServicePermissions { has_acls: true, accessor, writes_node, ..Default::default() },
+                );
             }
             None => {}
         }

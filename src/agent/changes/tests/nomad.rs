@@ -18,9 +18,9 @@ fn a_refused_instance_of_nomads_is_hidden_and_removed_after_an_hour() {
             false
         });
         let request = AgentServiceRequest { action: action::LIST_SERVICES.into(), ..Default::default() };
-        let rights = ServiceRights { readable: vec!["vault".into()], ..Default::default() };
+        let permissions = ServicePermissions { readable: vec!["vault".into()], ..Default::default() };
         let listed: serde_json::Value =
-            serde_json::from_slice(&lists::render(&rig.agent, &request, &rights, true).unwrap()).unwrap();
+            serde_json::from_slice(&lists::render(&rig.agent, &request, &permissions, true).unwrap()).unwrap();
         listed.as_object().unwrap().keys().cloned().collect::<Vec<_>>()
     };
     assert_eq!(refuse(&mut rig, &ids), ["other"]);

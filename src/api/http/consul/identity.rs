@@ -108,8 +108,8 @@ impl ConsulRequest<'_> {
         if info.is_loopback || info.is_loopback_with_tls || lacks_acls || info.fronts_nomad {
             return Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") });
         }
-        let question = self.agent_request(action::READ_METRICS, info.agent.node_name());
-        self.call(methods::AgentService, &question, ConsulRendering::Metrics { prometheus })
+        let request = self.agent_request(action::READ_METRICS, info.agent.node_name());
+        self.call(methods::AgentService, &request, ConsulRendering::Metrics { prometheus })
     }
 
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault

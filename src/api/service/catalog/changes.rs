@@ -108,8 +108,8 @@ impl Catalog<'_> {
         // An index may have had other contents under another leader, if the cluster has lost entries since.
         let elected = raft.stable_since.filter(|_| is_of_state && self.ctx.is_leader && meta.known_leader)?;
         let of_instances = state.services_index().max(state.nodes_index()).max(state.liveness_index());
-        let of_rights = state.all_tokens_index().max(state.policies_index()).max(state.roles_index());
-        Some([elected.unix_nanos().cast_unsigned(), raft.last_term, of_instances.max(of_rights).0, meta.index])
+        let of_permissions = state.all_tokens_index().max(state.policies_index()).max(state.roles_index());
+        Some([elected.unix_nanos().cast_unsigned(), raft.last_term, of_instances.max(of_permissions).0, meta.index])
     }
 
     pub(super) fn has_changed(&self, watched: &Watched, seen: Index) -> bool {

@@ -30,7 +30,7 @@ use crate::state::table::SpanRows;
 use crate::wire::body::catalog::Endpoints;
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::methods::{AgentService, HoldfastCatalog};
 use crate::wire::msgpack::{Encoder, Fields, shared};
@@ -54,7 +54,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 }
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
-pub(in crate::api) fn rights(request: &Call<'_, AgentService>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &State, ctx: &Ctx) -> HandlerResult {
     let AgentServiceRequest { action: asked, id, names, node_id, query, denies_by_default, .. } =
         request.arguments()?;
     let stricter = (denies_by_default && ctx.server.consul_allows)
@@ -70,7 +70,7 @@ pub(in crate::api) fn rights(request: &Call<'_, AgentService>, state: &State, ct
         .is_none()
         .then(|| format!("consul.namespace {namespace:?} does not exist; create it"));
     let node = state.node(&node_id);
-    Ok(request.reply(&ServiceRights {
+    Ok(request.reply(&ServicePermissions {
         namespace: namespace.clone(),
         has_acls: ctx.server.acl_enabled,
         accessor: access.owner().to_string(),

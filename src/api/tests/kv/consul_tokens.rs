@@ -225,7 +225,7 @@ fn a_secret_is_stored_only_encrypted_and_belongs_to_one_holder() {
     let logged = Entry { time_unix_nanos: 0, session: None, command: world.written.last().unwrap().clone() }.encode();
     assert!([saved, logged].iter().all(|bytes| !bytes.windows(TEXT.len()).any(|text| text == TEXT.as_bytes())));
     use_keys(&mut world, &["k1", "k2"]);
-    let cipher = world.ctx.sealer.clone().unwrap();
+    let cipher = world.ctx.cipher.clone().unwrap();
     let copies = world.state.secret_copies_under(&["k1"]).map(|copy| cipher.reencrypt_secret(copy).unwrap()).collect();
     world.write(Command::SecretsReseal { copies });
     use_keys(&mut world, &["k2"]);

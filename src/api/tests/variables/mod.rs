@@ -31,11 +31,11 @@ pub(super) const OTHER_ID: &str = "20c40000-0001-4002-8003-00000000abcd";
 /// A world with a key ring.
 pub(super) fn world() -> World {
     let mut world = World::new();
-    world.ctx.sealer = Some(Arc::new(sealer("k1")));
+    world.ctx.cipher = Some(Arc::new(cipher("k1")));
     world
 }
 
-fn sealer(id: &str) -> VariableCipher {
+fn cipher(id: &str) -> VariableCipher {
     VariableCipher::new(vec![EncryptionKey::derive(id, b"secret").unwrap()], id).unwrap()
 }
 
@@ -125,7 +125,7 @@ fn variable_is_created_read_updated_and_deleted() {
     assert!(made.error.is_nil() && made.conflict.is_none());
     // Nothing of it is readable in the log.
     let Command::VarApply(body) = &world.written[0] else { panic!() };
-    assert!(body.ops[0].sealed.is_some());
+    assert!(body.ops[0].encrypted.is_some());
 
     let read: VariablesReadResponse = get(&mut world, "app/x", 0).body();
     assert_eq!((read.data, read.meta.index, read.meta.known_leader), (Some(stored.clone()), 1, true));
@@ -175,7 +175,7 @@ fn variable_namespace_overrides_the_request_namespace() {
 fn without_keys_nothing_is_written_or_read_and_the_rest_works() {
     let mut world = world();
     set(&mut world, "", "p");
-    let keys = world.ctx.sealer.take();
+    let keys = world.ctx.cipher.take();
     assert_eq!(apply(&mut world, &write("set", "p")).error(), "key ring is not ready");
     assert_eq!(get(&mut world, "p", 0).error(), "key ring is not ready");
     let listed: VariablesListResponse = list(&mut world, &QueryOptions::default()).body();
@@ -185,10 +185,10 @@ fn without_keys_nothing_is_written_or_read_and_the_rest_works() {
     let refused = applied(&mut world, &changed(write("delete-cas", "p"), |var| var.modify_index = 77));
     assert_eq!((refused.result.as_str(), refused.conflict.unwrap().items), ("conflict-redacted", None));
 
-    world.ctx.sealer = Some(Arc::new(sealer("k2")));
+    world.ctx.cipher = Some(Arc::new(cipher("k2")));
     let text = "variable is encrypted with key k1, which is not in this key ring";
     assert_eq!(get(&mut world, "p", 0).error(), text);
-    world.ctx.sealer = keys;
+    world.ctx.cipher = keys;
     assert!(matches!(get(&mut world, "p", 0), CallResult::Body(_)));
 }
 

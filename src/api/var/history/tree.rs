@@ -102,10 +102,10 @@ impl<'a> Tree<'a> {
     /// Returns what an undo to an index does with a variable, unless the variable is as it was.
     fn change(self, path: &str, index: u64, may_read: bool, ctx: &Ctx) -> Option<PastVariable> {
         let (past, var) = (self.state.var_at(self.namespace, path, index), self.state.var(self.namespace, path));
-        let present = var.and_then(|var| var.sealed.as_ref());
-        let decrypt = |sealed: &EncryptedItems| {
-            let (namespace, path, sealed) = (self.namespace.into(), path.into(), Some(sealed.clone()));
-            Items::from_bytes(&open(&Var { namespace, path, sealed, ..Var::default() }, ctx).ok()?).ok()
+        let present = var.and_then(|var| var.encrypted.as_ref());
+        let decrypt = |encrypted: &EncryptedItems| {
+            let (namespace, path, encrypted) = (self.namespace.into(), path.into(), Some(encrypted.clone()));
+            Items::from_bytes(&open(&Var { namespace, path, encrypted, ..Var::default() }, ctx).ok()?).ok()
         };
         let row = |action: &str, items| {
             let modify_index = var.map_or(0, |var| var.modify_index);
@@ -117,7 +117,7 @@ impl<'a> Tree<'a> {
             _ if !may_read => return row(DENIED, None),
             Past::Absent => None,
             Past::Lost => return row(LOST, None),
-            Past::Items(sealed) => match decrypt(sealed) {
+            Past::Items(encrypted) => match decrypt(encrypted) {
                 None => return row(LOST, None),
                 items => items,
             },
@@ -177,12 +177,12 @@ pub(in crate::api) fn stat(request: &Call<'_, VariablesHistoryStat>, state: &Sta
     let readable = tree.histories("").filter(|row| allows(row.name().1, VarCapability::History));
     let earlier = readable.flat_map(|row| &row.versions).filter(|version| version.content != Content::Current);
     let removable = || tree.vars("").filter(|var| allows(&var.path, VarCapability::Destroy));
-    let freed: usize = removable().filter_map(|var| var.sealed.as_ref()).map(|items| items.bytes.0.len()).sum();
-    let room = ctx.history_room.beside(data_bytes(state).saturating_sub(freed) as u64);
+    let freed: usize = removable().filter_map(|var| var.encrypted.as_ref()).map(|items| items.bytes.0.len()).sum();
+    let free_space = ctx.history_space.beside(data_bytes(state).saturating_sub(freed) as u64);
     Ok(request.reply(&HistoryStatResponse {
         version: state.api_index().0,
         earlier: earlier.count() as u64,
-        fits: why_off(ctx).is_empty() && state.would_keep(removable(), room),
+        fits: why_off(ctx).is_empty() && state.would_keep(removable(), free_space),
         off: why_off(ctx).to_owned(),
         meta: query_meta(ctx, reply_index(state).0),
     }))

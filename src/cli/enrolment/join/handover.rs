@@ -23,7 +23,7 @@ use crate::edge::node::from_consul::{self, Record};
 use crate::edge::node::services_dir;
 use crate::server::io::RenewalError;
 use crate::wire::body::kv::KvReadRequest;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions};
 use crate::wire::methods::{self, Unary};
 
 use super::Join;
@@ -257,7 +257,7 @@ impl Inheritance {
                 if cluster.ask(methods::KvRead, &request)?.is_none() {
                     warn(NO_KEYS);
                 }
-                if cluster.rights(&own, Vec::new())?.is_some_and(|rights| rights.has_consul_tokens) {
+                if cluster.permissions(&own, Vec::new())?.is_some_and(|permissions| permissions.has_consul_tokens) {
                     warn(HIDDEN_ACLS);
                 }
             }
@@ -268,7 +268,7 @@ impl Inheritance {
     /// Gives each registration the token that its program's calls will have, and that token's accessor.
     fn assign_tokens(&self, handover: &mut Handover, cluster: &Cluster<'_>, own: &str) -> Result<(), Failure> {
         let lent = self.tokens.as_ref().map_or(own, |tokens| &tokens.default);
-        let namespace = cluster.rights(own, Vec::new())?.unwrap_or_default().namespace;
+        let namespace = cluster.permissions(own, Vec::new())?.unwrap_or_default().namespace;
         let mut names: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for one in &mut handover.services {
             // Without ACLs, Consul has stored whatever a program sent.
@@ -281,20 +281,20 @@ impl Inheritance {
             names.entry(one.token.clone()).or_default().extend(name.cloned());
         }
         for (token, names) in names {
-            let rights = cluster.rights(&token, names.iter().cloned().collect())?;
-            let remedy = match rights {
+            let permissions = cluster.permissions(&token, names.iter().cloned().collect())?;
+            let remedy = match permissions {
                 _ if !self.has_acls => "the join token must permit it",
                 None => UNKNOWN_TOKEN,
                 Some(_) => "give its token a policy that permits it",
             };
-            let rights = rights.unwrap_or_default();
-            for name in names.iter().filter(|name| !rights.writable.contains(name)) {
+            let permissions = permissions.unwrap_or_default();
+            for name in names.iter().filter(|name| !permissions.writable.contains(name)) {
                 warn(&format!("the service {name:?} stays unlisted until its token may publish it here; {remedy}"));
             }
             for one in handover.services.iter_mut().filter(|one| one.token == token) {
-                (one.namespace, one.accessor) = (namespace.clone(), rights.accessor.clone());
+                (one.namespace, one.accessor) = (namespace.clone(), permissions.accessor.clone());
                 if one.id.is_empty() && token != lent {
-                    one.maintenance_registrant.clone_from(&rights.accessor);
+                    one.maintenance_registrant.clone_from(&permissions.accessor);
                 }
             }
         }
@@ -305,13 +305,14 @@ impl Inheritance {
     fn check_tokens(&self, tokens: &LocalTokens, cluster: &Cluster<'_>) -> Result<(), Failure> {
         let mut is_wider = false;
         for (token, callers) in [(&tokens.default, "programs without a token"), (&tokens.dns, "DNS queries")] {
-            let rights = cluster.rights(token, vec![TRIAL_NAME.to_owned()])?;
+            let permissions = cluster.permissions(token, vec![TRIAL_NAME.to_owned()])?;
             // Every token gains from the default policy, and the anonymous one also from holdfast's own policy.
-            is_wider |=
-                rights.as_ref().is_some_and(|it| it.allows_by_default || (token.is_empty() && !it.writable.is_empty()));
-            match rights {
+            is_wider |= permissions
+                .as_ref()
+                .is_some_and(|it| it.allows_by_default || (token.is_empty() && !it.writable.is_empty()));
+            match permissions {
                 None => warn(&format!("{callers} are refused, because this cluster lacks their token; {IMPORT}")),
-                Some(rights) if token.is_empty() && rights.readable.is_empty() && !rights.reads_node => {
+                Some(permissions) if token.is_empty() && permissions.readable.is_empty() && !permissions.reads_node => {
                     warn(&format!(
                         "{callers} get the anonymous token, which may read little or nothing here; {IMPORT}"
                     ));
@@ -347,7 +348,7 @@ impl Cluster<'_> {
         reply.map_err(|error| Failure::Lost(output::clean(&error.text)))
     }
 
-    fn rights(&self, token: &str, names: Vec<String>) -> Result<Option<ServiceRights>, Failure> {
+    fn permissions(&self, token: &str, names: Vec<String>) -> Result<Option<ServicePermissions>, Failure> {
         self.ask(
             methods::AgentService,
             &AgentServiceRequest { names, query: query(self.held, token), ..Default::default() },

@@ -185,7 +185,7 @@ fn from_snapshot(to: &mut Output<'_>, file: &Path, namespace: &str, args: &Expor
     for var in selected().filter(|var| tree.contains(&var.path)) {
         let unreadable =
             |why: String| wrong(output::clean(&format!("{} in namespace {}: {why}", var.path, var.namespace)));
-        let items = match &var.sealed {
+        let items = match &var.encrypted {
             None => BTreeMap::new(),
             Some(encrypted) => {
                 let plain =

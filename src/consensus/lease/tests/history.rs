@@ -124,7 +124,7 @@ fn a_new_holder_continues_above_the_index_that_it_remembers() {
     rig.claimed(others(false));
     assert_eq!(rig.lost, 39, "reported before the lease is taken");
     rig.win(2);
-    let state = rig.replica.root();
+    let state = rig.replica.state();
     assert!(state.api_index().0 > 39 && state.index().0 < 39);
 }
 
@@ -134,7 +134,7 @@ fn a_holder_raises_the_index_to_a_new_floor_once() {
     rig.survey(5, 1, 1_000);
     rig.survey(5, 1, 1_000);
     rig.write();
-    assert_eq!((rig.replica.root().api_index(), rig.append.is_none()), (Index(1_001), true));
+    assert_eq!((rig.replica.state().api_index(), rig.append.is_none()), (Index(1_001), true));
 }
 
 #[test]

@@ -92,8 +92,8 @@ impl Replica for WatchedReplica {
         self.replica.poll_timeout()
     }
 
-    fn root(&self) -> Arc<State> {
-        self.replica.root()
+    fn state(&self) -> Arc<State> {
+        self.replica.state()
     }
 
     fn leadership(&self) -> &Leadership {
@@ -124,7 +124,7 @@ fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, capacity: u
         write_snapshot: Arc::new(|_, _| Ok(())),
         commands: inbox,
         inputs: channel,
-        root: Arc::new(ArcSwap::from_pointee(State::new())),
+        state: Arc::new(ArcSwap::from_pointee(State::new())),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(clock.clone()),
@@ -360,7 +360,7 @@ impl Replica for Recorder {
         None
     }
 
-    fn root(&self) -> Arc<State> {
+    fn state(&self) -> Arc<State> {
         Arc::default()
     }
 
@@ -397,7 +397,7 @@ fn flood(command: &Command, together: usize, most: usize) {
         write_snapshot: Arc::new(|_, _| Ok(())),
         commands: inbox,
         inputs,
-        root: Arc::new(ArcSwap::from_pointee(State::new())),
+        state: Arc::new(ArcSwap::from_pointee(State::new())),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(HandClock::default()),

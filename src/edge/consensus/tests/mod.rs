@@ -41,7 +41,7 @@ struct Running {
 fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<SnapshotWriter>) -> Running {
     let bootstrap = Some(vec![ReplicaId(1)]);
     let replica = RaftReplica::new(ReplicaId(1), 1, limits(), recovered, bootstrap, Instant::ZERO).unwrap();
-    let state = Arc::new(ArcSwap::new(replica.root()));
+    let state = Arc::new(ArcSwap::new(replica.state()));
     let (commands, inbox) = bounded(64);
     let (sender, notices) = unbounded();
     let parts = ConsensusParts {
@@ -52,7 +52,7 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
         write_snapshot,
         commands: inbox,
         inputs: never(),
-        root: Arc::clone(&state),
+        state: Arc::clone(&state),
         notices: sender,
         wake: Box::new(|| ()),
         clock: Box::new(group::HandClock::default()),

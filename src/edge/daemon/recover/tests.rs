@@ -128,13 +128,13 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
     let mut replica = start(&mut dir, own, None);
     assert!(replica.leadership().leader == Some(own), "it leads at once, alone");
     propose(&mut dir, &mut replica, key(3));
-    let state = replica.root();
+    let state = replica.state();
     assert_eq!(state.signing_keys().iter().count(), 3);
     assert!(state.servers().map(|record| record.id.as_str()).eq([own_id.as_str()]));
     drop((replica, dir));
     // And it is the same after another start.
     let mut dir = DataDir::open(path).unwrap();
-    assert_eq!(start(&mut dir, own, None).root().signing_keys().iter().count(), 3);
+    assert_eq!(start(&mut dir, own, None).state().signing_keys().iter().count(), 3);
 }
 
 // R8.20
@@ -148,7 +148,7 @@ fn recovery_of_a_single_server_keeps_its_state() {
     let (meta, state) = dir.recovered.snapshot.as_ref().unwrap();
     assert_eq!((meta.index, meta.voters.as_slice(), state.signing_keys().iter().count()), (done.index, &[own][..], 5));
     let replica = start(&mut dir, own, None);
-    assert_eq!(replica.root().signing_keys().iter().count(), 5);
+    assert_eq!(replica.state().signing_keys().iter().count(), 5);
 }
 
 #[test]

@@ -22,8 +22,8 @@ fn rig(folder: &Path) -> Rig {
     fs::create_dir(folder.join("snapshots")).unwrap();
     let mut rig = RigParts::new();
     let services = &mut rig.parts.hands;
-    services.files = Some(FileWorker::start(folder, Keyring::new(folder), &services.post).unwrap());
-    services.snapshot_keeper = Some(SnapshotReceiver::start(folder, &services.post).unwrap());
+    services.files = Some(FileWorker::start(folder, Keyring::new(folder), &services.inbox).unwrap());
+    services.snapshot_keeper = Some(SnapshotReceiver::start(folder, &services.inbox).unwrap());
     rig.start()
 }
 

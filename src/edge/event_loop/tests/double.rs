@@ -200,12 +200,12 @@ impl RigParts {
             succession: None,
             bootstrap_reset: None,
             backups: None,
-            post: inbox,
+            inbox,
             own_server: None,
             own_agent: None,
         };
         let channels =
-            Channels { told: messages, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };
+            Channels { messages, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };
         let parts = LoopParts {
             machine,
             poll,

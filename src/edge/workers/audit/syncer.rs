@@ -110,7 +110,7 @@ fn run(
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
     fn lines_are_synced_after_a_while_and_at_the_end_and_a_failure_counts_them_as_lost() {
@@ -121,7 +121,7 @@ mod tests {
         };
         let syncer = Syncer::start(sync, &status).unwrap();
         syncer.on_written(3);
-        syncs.recv_timeout(PATIENCE).unwrap();
+        syncs.recv_timeout(TIMEOUT).unwrap();
         syncer.on_written(2);
         syncer.finish().join().unwrap();
         assert_eq!((syncs.len(), status.lost.load(Ordering::Relaxed)), (1, 5));
@@ -137,7 +137,7 @@ mod tests {
             let (done, answer) = bounded(1);
             syncer.sync_now(failures, Box::new(move |result| done.send(result).unwrap()));
             results.send(Ok(())).unwrap();
-            assert_eq!(answer.recv_timeout(PATIENCE), Ok(is_durable));
+            assert_eq!(answer.recv_timeout(TIMEOUT), Ok(is_durable));
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::server::calls::{accounting, audit, reply};
 use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
-use crate::wire::body::registration::ServiceRights;
+use crate::wire::body::registration::ServicePermissions;
 use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
@@ -41,8 +41,8 @@ impl Server {
             ControlFlow::Break(next) => return next,
         };
         let Some(call) = self.remove_call(now, id) else { return Next::Wait };
-        if let Some(question) = call.question() {
-            self.abandon(now, question);
+        if let Some(request) = call.request() {
+            self.abandon(now, request);
         }
         self.deliver_to_origin(now, (id, &call), parked, answer, shared);
         Next::Wait
@@ -53,7 +53,7 @@ impl Server {
         let mut next = Some(id);
         while let Some(id) = next {
             self.on_origin_gone(now, id);
-            next = self.remove_call(now, id).and_then(|call| call.question());
+            next = self.remove_call(now, id).and_then(|call| call.request());
         }
     }
 
@@ -95,7 +95,7 @@ impl Server {
                 reply::deliver(context!(self, now), call, parked, answer, None);
                 if let Rendering::Consul(ConsulRendering::Metrics { prometheus }) = view.kind
                     && let ReplyResult::Body(body) = result
-                    && ServiceRights::from_bytes(body).is_ok_and(|rights| rights.reads_agent)
+                    && ServicePermissions::from_bytes(body).is_ok_and(|permissions| permissions.reads_agent)
                 {
                     let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
                     let token = query.and_then(|query| text_at(&query.body, &["AuthToken"])).unwrap_or_default();
@@ -120,7 +120,7 @@ impl Server {
                 reply::deliver(context!(self, now), call, parked, answer, None);
                 self.on_dns_read(now, id, result, code.kind);
             }
-            Origin::Agent(asker) => self.on_service_rights(now, (asker, call), answer),
+            Origin::Agent(asker) => self.on_service_permissions(now, (asker, call), answer),
             Origin::Command(command) => self.on_command_checked(now, (command, call), (result, code.kind)),
             Origin::Batch => self.forwarding.merged.on_ended(context!(self, now), (id, call), answer),
         }

@@ -136,8 +136,8 @@ impl Server {
                 Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
             }
             Need::Parts => Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx.clone() },
-            Need::HistoryRoom => {
-                Ctx { history_room: self.history_room(&self.current_state.load()), ..self.ctx.clone() }
+            Need::HistorySpace => {
+                Ctx { history_space: self.history_space(&self.current_state.load()), ..self.ctx.clone() }
             }
             Need::AllWaiters => {
                 Ctx { waiters_by_lock: Some(Arc::new(self.lock_queue.waiters_by_lock())), ..self.ctx.clone() }

@@ -35,15 +35,15 @@ impl Server {
     pub(in crate::server::dispatch) fn on_command_checked(
         &mut self,
         now: Instant,
-        (id, question): (CallId, &Call),
+        (id, request): (CallId, &Call),
         answer: (&ReplyResult, ErrorKind),
     ) {
-        let Phase::Active(question) = &question.phase else { return };
+        let Phase::Active(request) = &request.phase else { return };
         if let Some(active) = self.calls.active(id) {
             // The server that has answered has counted the call.
-            active.answered_remotely = question.answered_remotely;
+            active.answered_remotely = request.answered_remotely;
         }
-        let (asked, at_nomad) = (question.query.method, self.forwarding.fronts_nomad());
+        let (asked, at_nomad) = (request.query.method, self.forwarding.fronts_nomad());
         if let Some(verdict) = authorization::on_answer(context!(self, now), (id, asked), answer, at_nomad) {
             let next = self.on_verdict(now, id, verdict);
             self.calls.resume(id, next);

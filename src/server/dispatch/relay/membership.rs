@@ -22,7 +22,7 @@ use crate::server::io::{Output, ServerOrder, Token};
 use crate::server::relay::authorization::ANONYMOUS;
 use crate::server::tables::calls::Step;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action, token_digest};
+use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action, token_digest};
 use crate::wire::body::status::ServersResponse;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
@@ -51,13 +51,18 @@ impl Server {
         }
         let (token, recovery) = (&request.query.auth_token, &self.settings.recovery_token.0);
         if !recovery.is_empty() && !request.is_token_lent && token_digest(token) == token_digest(recovery) {
-            let rights = ServiceRights { has_acls: true, writes_agent: true, ..ServiceRights::default() };
-            return self.on_membership_rights(now, id, &ServiceRights { accessor: "agent_recovery".into(), ..rights });
+            let permissions =
+                ServicePermissions { has_acls: true, writes_agent: true, ..ServicePermissions::default() };
+            return self.on_membership_permissions(
+                now,
+                id,
+                &ServicePermissions { accessor: "agent_recovery".into(), ..permissions },
+            );
         }
         // Until a server has told its rules, the process's own settings say whether there are ACLs, as in Consul.
         let rules = &relay.server_rules;
         if rules.lacks_acls() || (like.is_consul_agent && !rules.has_acls() && !like.expects_acls) {
-            return self.on_membership_rights(now, id, &ServiceRights::default());
+            return self.on_membership_permissions(now, id, &ServicePermissions::default());
         }
         if like.expects_acls && self.forwarding.servers.neighbours().is_empty() {
             return self.end_membership_call(now, id, Err(with_status(403, NEEDS_RECOVERY_TOKEN)));
@@ -66,23 +71,22 @@ impl Server {
     }
 
     /// Carries out such a call if its caller's permissions allow that.
-    pub(super) fn on_membership_rights(&mut self, now: Instant, id: CallId, rights: &ServiceRights) {
+    pub(super) fn on_membership_permissions(&mut self, now: Instant, id: CallId, permissions: &ServicePermissions) {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
         let is_near = self.settings.like_consul.is_open && conn.is_some_and(|it| self.conns.is_in_local_network(it));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         let request = AgentServiceRequest::from_bytes(&active.query.body).unwrap_or_default();
-        active.accessor.clone_from(&rights.accessor);
-        let refusal = match rights.has_acls {
-            true => {
-                (!rights.writes_agent || request.is_token_lent || rights.accessor == ANONYMOUS).then_some(NEEDS_TOKEN)
-            }
+        active.accessor.clone_from(&permissions.accessor);
+        let refusal = match permissions.has_acls {
+            true => (!permissions.writes_agent || request.is_token_lent || permissions.accessor == ANONYMOUS)
+                .then_some(NEEDS_TOKEN),
             false => (!is_near && !active.query.caller.peer.ip().to_canonical().is_loopback()).then_some(NEEDS_PLACE),
         };
         if let Some(text) = refusal {
             return self.end_membership_call(now, id, Err(with_status(403, text)));
         }
         if request.action == action::SET_TOKEN {
-            return match rights.has_acls {
+            return match permissions.has_acls {
                 true => self.reloads.set_default_token(context!(self, now), id, Token(request.note)),
                 false => self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled"))),
             };

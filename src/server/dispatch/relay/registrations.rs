@@ -19,7 +19,7 @@ use crate::server::lookups::is_outage;
 use crate::server::tables::calls::{Call, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action};
 use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::text_at;
@@ -50,16 +50,16 @@ impl Server {
                 return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
             }
             Ok(request) if request.action == action::READ_METRICS && relay.server_rules.lacks_acls() => {
-                let rights = ServiceRights { reads_agent: true, ..ServiceRights::default() };
-                return self.calls.resume(id, Next::Answer(Reply::of(ReplyResult::Body(rights.to_shared()))));
+                let permissions = ServicePermissions { reads_agent: true, ..ServicePermissions::default() };
+                return self.calls.resume(id, Next::Answer(Reply::of(ReplyResult::Body(permissions.to_shared()))));
             }
             Ok(request) if request.action == action::READ_METRICS => {
                 return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
             }
             Ok(request) if request.action == action::READ_SELF => {
                 let (action, note) = (action::READ_METRICS.to_owned(), String::new());
-                let question = AgentServiceRequest { action, note, ..request };
-                return self.on_agent_step(now, id, CallStep::Ask(Box::new(question)));
+                let request = AgentServiceRequest { action, note, ..request };
+                return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
             }
             Ok(mut request) => {
                 if request.action == action::READ_SERVICE {
@@ -77,21 +77,22 @@ impl Server {
 
     /// Handles the answer to the agent's question about the caller of `id`. An error goes to that caller, unless the
     /// agent can do without the servers.
-    pub(in crate::server::dispatch) fn on_service_rights(
+    pub(in crate::server::dispatch) fn on_service_permissions(
         &mut self,
         now: Instant,
-        (id, question): (CallId, &Call),
+        (id, request): (CallId, &Call),
         (result, code): (&ReplyResult, ErrorCode),
     ) {
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         // The server that has answered has counted the call.
-        active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
+        active.answered_remotely = matches!(&request.phase, Phase::Active(asked) if asked.answered_remotely);
         let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
         if asked == action::READ_SELF {
-            let rights = if let ReplyResult::Body(body) = result { ServiceRights::from_bytes(body).ok() } else { None };
+            let permissions =
+                if let ReplyResult::Body(body) = result { ServicePermissions::from_bytes(body).ok() } else { None };
             let mut json: Value =
                 serde_json::from_str(text_at(&active.query.body, &["Note"]).unwrap_or_default()).unwrap_or_default();
-            if !rights.is_some_and(|rights| rights.reads_agent || rights.reads_node) {
+            if !permissions.is_some_and(|permissions| permissions.reads_agent || permissions.reads_node) {
                 json["Meta"] = json!({});
             }
             let body = CatalogResponse { json: Bytes(json.to_string().into_bytes()), ..Default::default() };
@@ -101,11 +102,15 @@ impl Server {
         let is_membership = action::ON_AGENT.contains(&asked);
         let body = match result {
             ReplyResult::Body(body) if is_membership => {
-                let denied = |_| ServiceRights { has_acls: true, ..ServiceRights::default() };
-                return self.on_membership_rights(now, id, &ServiceRights::from_bytes(body).unwrap_or_else(denied));
+                let denied = |_| ServicePermissions { has_acls: true, ..ServicePermissions::default() };
+                return self.on_membership_permissions(
+                    now,
+                    id,
+                    &ServicePermissions::from_bytes(body).unwrap_or_else(denied),
+                );
             }
             ReplyResult::Body(body) if is_reload => {
-                let is_allowed = ServiceRights::from_bytes(body).is_ok_and(|it| it.has_acls && it.writes_agent);
+                let is_allowed = ServicePermissions::from_bytes(body).is_ok_and(|it| it.has_acls && it.writes_agent);
                 return self.reloads.reload_services(context!(self, now), id, is_allowed);
             }
             ReplyResult::Body(body) if is_scrape => {
@@ -114,7 +119,10 @@ impl Server {
             ReplyResult::Body(body) => body,
             ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
                 let is_refused = !is_outage(code);
-                if !is_reload && !is_scrape && !is_membership && !relay.agent.changes.needs_rights(now, id, is_refused)
+                if !is_reload
+                    && !is_scrape
+                    && !is_membership
+                    && !relay.agent.changes.needs_permissions(now, id, is_refused)
                 {
                     return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
                 }
@@ -122,7 +130,7 @@ impl Server {
                 return self.calls.resume(id, Next::FailAs(text.clone(), code));
             }
         };
-        relay.agent.changes.on_rights(id, ServiceRights::from_bytes(body).unwrap_or_default());
+        relay.agent.changes.on_permissions(id, ServicePermissions::from_bytes(body).unwrap_or_default());
         self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
     }
 
@@ -138,10 +146,10 @@ impl Server {
     pub(in crate::server::dispatch) fn on_agent_step(&mut self, now: Instant, id: CallId, step: CallStep) {
         let Some(active) = self.calls.active(id) else { return };
         match step {
-            CallStep::Ask(mut question) => {
+            CallStep::Ask(mut request) => {
                 let like = &self.settings.like_consul;
-                question.denies_by_default = like.is_open && !like.allows_by_default;
-                let query = Query { body: question.to_shared(), ..active.query.clone() };
+                request.denies_by_default = like.is_open && !like.allows_by_default;
+                let query = Query { body: request.to_shared(), ..active.query.clone() };
                 let fields = active.fields.clone();
                 self.calls.ask(now, Origin::Agent(id), query, fields);
             }

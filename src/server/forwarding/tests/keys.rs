@@ -27,7 +27,7 @@ fn with_a_variable(leader: Option<u64>) -> Rig {
     let conn = rig.call("Variables.Apply", &set);
     assert!(rig.answer::<VariablesApplyResponse>(conn).is_ok());
     follow(&mut rig, leader);
-    rig.server.ctx.sealer = None;
+    rig.server.ctx.cipher = None;
     rig
 }
 

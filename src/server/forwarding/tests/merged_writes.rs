@@ -187,7 +187,7 @@ fn the_refusal_of_a_resent_batch_for_another_reason_leaves_its_outcome_unknown()
 #[test]
 fn a_batch_does_not_exceed_the_quota() {
     let mut settings = settings();
-    settings.shares.variables = 2;
+    settings.quotas.variables = 2;
     let mut leader = own_sessions::leader_with(settings, 1);
     for (keys, is_taken) in [(["a", "b", "c"], false), (["a", "b", "a"], true), (["b", "a", "b"], true)] {
         let writes = keys.iter().flat_map(|key| request("set", key, 1).ops).collect();

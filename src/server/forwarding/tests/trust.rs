@@ -183,7 +183,7 @@ fn a_revoked_certificate_is_refused_through_any_relay() {
 
 #[test]
 fn new_nodes_count_against_their_real_address_through_a_relay_that_looks_like_a_server() {
-    let mut rig = rig_with(Settings { shares: Quotas { new_nodes: 2, ..Quotas::default() }, ..settings() });
+    let mut rig = rig_with(Settings { quotas: Quotas { new_nodes: 2, ..Quotas::default() }, ..settings() });
     for (number, relay, agent, is_admitted) in [
         (1, "10.0.0.2:9", "127.0.0.1:1", true),
         (2, "10.0.0.2:9", "127.0.0.1:2", true),

@@ -42,7 +42,7 @@ impl World {
         let host = &mut self.hosts[n];
         (host.disk, host.settings.cluster) = (Disk::default(), ClusterFile::default());
         host.keys.clear();
-        host.settings.belonging.kept = SecretFile::default();
+        host.settings.cluster_secrets.kept = SecretFile::default();
         host.settings.replica = ReplicaId(host.settings.replica.0 + 100);
         host.settings.server_id = format!("00000000-0000-4000-9000-{:012}", host.settings.replica.0);
     }
@@ -371,7 +371,7 @@ fn servers_bootstrap_and_join_through_one_name_that_lists_each_first() {
     let mut world = World::new(5, 4);
     for host in &mut world.hosts {
         host.settings.join = vec![super::SERVICE.to_owned()];
-        host.settings.belonging.given.0 = vec![9; 32];
+        host.settings.cluster_secrets.given.0 = vec![9; 32];
     }
     // The name lists the running servers, so at first it leads only to the server that asks.
     for n in 0..4 {

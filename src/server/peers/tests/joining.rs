@@ -25,7 +25,7 @@ fn server_without_the_secret_is_refused_and_logs_the_remedy() {
     world.join(leader, 3, 1 << 40);
     world.run(Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 4, "{:#?}", world.hosts[leader].lines);
-    assert_eq!(world.hosts[3].settings.belonging.kept, world.hosts[leader].settings.belonging.kept);
+    assert_eq!(world.hosts[3].settings.cluster_secrets.kept, world.hosts[leader].settings.cluster_secrets.kept);
 }
 
 #[test]
@@ -54,22 +54,22 @@ fn witnessing_a_bootstrap_does_not_make_a_server_a_member() {
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
     let members: Vec<usize> = (0..4).filter(|n| !world.hosts[*n].keys.is_empty()).collect();
     assert_eq!(members.len(), 3);
-    let kept: Vec<_> = members.iter().map(|n| world.hosts[*n].settings.belonging.kept.clone()).collect();
+    let kept: Vec<_> = members.iter().map(|n| world.hosts[*n].settings.cluster_secrets.kept.clone()).collect();
     assert!(kept[0].is_strict && kept.iter().all(|one| *one == kept[0]), "{kept:?}");
 }
 
 #[test]
 fn bootstrap_uses_a_configured_secret_and_requires_it_for_joins() {
     let mut world = World::new(5, 3);
-    world.hosts[0].settings.belonging.kept.secret.0 = vec![9; 32];
+    world.hosts[0].settings.cluster_secrets.kept.secret.0 = vec![9; 32];
     (1..4).for_each(|n| world.give_secret(0, n));
-    world.hosts[0].settings.belonging = world.hosts[1].settings.belonging.clone();
-    world.hosts[3].settings.belonging = Default::default();
+    world.hosts[0].settings.cluster_secrets = world.hosts[1].settings.cluster_secrets.clone();
+    world.hosts[3].settings.cluster_secrets = Default::default();
     let leader = world.elect(4, 1 << 40, Duration::from_secs(20));
     assert!(leader < 3 && voters(&world, leader) == 3, "{:#?}", world.hosts[leader].lines);
-    assert_eq!(world.hosts[leader].settings.belonging.kept.secret.0, [9; 32]);
+    assert_eq!(world.hosts[leader].settings.cluster_secrets.kept.secret.0, [9; 32]);
     // One more, set up as they were.
-    world.hosts[4].settings.belonging.given.0 = vec![9; 32];
+    world.hosts[4].settings.cluster_secrets.given.0 = vec![9; 32];
     world.start(4, 1 << 40);
     world.run(Duration::from_secs(30));
     assert_eq!(voters(&world, leader), 4, "{:#?}", world.hosts[leader].lines);
@@ -78,7 +78,7 @@ fn bootstrap_uses_a_configured_secret_and_requires_it_for_joins() {
 #[test]
 fn an_operator_changes_the_secret_for_another() {
     let (mut world, leader) = cluster();
-    let before = world.hosts[leader].settings.belonging.kept.secret.clone();
+    let before = world.hosts[leader].settings.cluster_secrets.kept.secret.clone();
     world.give_secret(leader, 3);
     // One is away: it comes back with the old one, and hears of the new one.
     let away = (leader + 1) % 3;
@@ -87,7 +87,7 @@ fn an_operator_changes_the_secret_for_another() {
     let conn = world.ask(via, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
     assert!(world.received(via, conn).starts_with("HTTP/1.1 200"), "{}", world.received(via, conn));
-    let kept = world.hosts[leader].settings.belonging.kept.clone();
+    let kept = world.hosts[leader].settings.cluster_secrets.kept.clone();
     assert!(kept.secret != before && kept.before == before);
     let conn = world.ask(leader, "PUT", "/v1/operator/cluster-secret/rotate");
     world.run(Duration::from_secs(3));
@@ -97,8 +97,8 @@ fn an_operator_changes_the_secret_for_another() {
     assert_eq!(voters(&world, leader), 3, "the old one is for members alone");
     world.start(away, 1 << 40);
     world.run(Duration::from_secs(10));
-    let kept = world.hosts[away].settings.belonging.kept.clone();
-    assert!(kept.before.0.is_empty() && kept == world.hosts[leader].settings.belonging.kept);
+    let kept = world.hosts[away].settings.cluster_secrets.kept.clone();
+    assert!(kept.before.0.is_empty() && kept == world.hosts[leader].settings.cluster_secrets.kept);
     assert!(world.server(away).ctx.known_leader, "{:#?}", world.hosts[away].lines);
 }
 

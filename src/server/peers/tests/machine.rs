@@ -168,7 +168,7 @@ impl Net {
                     self.schedule(n, Parcel::Kept);
                 }
                 PeerAction::KeepSecret(file) => {
-                    self.hosts[n].settings.belonging.kept = file;
+                    self.hosts[n].settings.cluster_secrets.kept = file;
                     let now = self.now;
                     self.hosts[n].machine.as_mut().unwrap().on_secret_kept(now);
                 }
@@ -426,7 +426,7 @@ fn bootstrap_needs_a_majority_of_the_named_servers() {
 #[test]
 fn late_server_adopts_the_cluster_id_and_a_foreign_one_is_refused() {
     let mut net = Net::new(4, 3, 3);
-    net.hosts.iter_mut().for_each(|host| host.settings.belonging.given = KeyFile(vec![1; 32]));
+    net.hosts.iter_mut().for_each(|host| host.settings.cluster_secrets.given = KeyFile(vec![1; 32]));
     (0..3).for_each(|n| net.start(n));
     net.run(Duration::from_secs(2));
     net.start(3);

@@ -15,8 +15,8 @@ const NO_SNAPSHOTS: u64 = 1 << 40;
 /// Stores more than 3/8 of [`SMALL_BYTES`].
 fn fill(world: &mut World, leader: usize) {
     let key_id = world.server(leader).current_state.load().signing_keys()[0].key_id.as_str().into();
-    let sealed = Some(EncryptedItems { key_id, bytes: SharedBytes(vec![0; 800_000].into()) });
-    let op = VarOp { namespace: "default".into(), path: "large".into(), sealed, ..VarOp::default() };
+    let encrypted = Some(EncryptedItems { key_id, bytes: SharedBytes(vec![0; 800_000].into()) });
+    let op = VarOp { namespace: "default".into(), path: "large".into(), encrypted, ..VarOp::default() };
     world.propose(leader, Command::VarApply(VarApply { ops: vec![op] }));
     world.run(2 * SECOND);
 }

@@ -188,7 +188,7 @@ impl World {
         let seed = n as u64 + self.scheduled * 100;
         let alone = (host.settings.bootstrap_expect == 1).then(|| vec![id]);
         let replica = RaftReplica::new(id, seed, limits, host.disk.recovered(), alone, now).unwrap();
-        host.state = Arc::new(ArcSwap::new(replica.root()));
+        host.state = Arc::new(ArcSwap::new(replica.state()));
         host.server = Some(Server::new(host.settings.clone(), Arc::clone(&host.state), now, wall));
         host.replica = Some(replica);
         self.drain(n);
@@ -310,9 +310,9 @@ impl World {
                 self.schedule(n, Event::Persisted(ticket));
             }
             consensus::Output::Append(_) | consensus::Output::Lease(_) => panic!("raft has a log of its own"),
-            consensus::Output::Publish { root, notices } => {
-                if let Some(root) = root {
-                    self.hosts[n].state.store(root);
+            consensus::Output::Publish { state, notices } => {
+                if let Some(state) = state {
+                    self.hosts[n].state.store(state);
                 }
                 for notice in &notices {
                     assert!(!matches!(notice, Notice::Fatal(_)), "server {n}: {notice:?}");
@@ -357,7 +357,7 @@ impl World {
                 self.schedule(n, Event::Input(Input::ClusterKept));
             }
             Output::Cluster(ClusterOutput::KeepSecret(file)) => {
-                self.hosts[n].settings.belonging.kept = file;
+                self.hosts[n].settings.cluster_secrets.kept = file;
                 self.schedule(n, Event::Input(Input::SecretKept));
             }
             Output::Log { text, .. } | Output::Audit(text) => self.hosts[n].lines.push(text),
@@ -465,8 +465,8 @@ impl World {
                     let seed: [u8; 32] = seed.clone().try_into().unwrap();
                     EncryptionKey::derive(id, &seed).unwrap()
                 });
-                let sealer = VariableCipher::new(keys.collect(), &id).unwrap();
-                let input = Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) };
+                let cipher = VariableCipher::new(keys.collect(), &id).unwrap();
+                let input = Input::Keys { signer: Arc::new(signer), cipher: Arc::new(cipher) };
                 self.schedule(n, Event::Input(input));
             }
             _ => {}
@@ -586,9 +586,9 @@ impl World {
 
     /// An operator gives a server the secret of another.
     fn give_secret(&mut self, from: usize, to: usize) {
-        let secret = self.hosts[from].settings.belonging.kept.secret.clone();
+        let secret = self.hosts[from].settings.cluster_secrets.kept.secret.clone();
         assert!(!secret.0.is_empty());
-        self.hosts[to].settings.belonging.given = secret;
+        self.hosts[to].settings.cluster_secrets.given = secret;
     }
 
     fn logged(&self, n: usize, part: &str) -> bool {

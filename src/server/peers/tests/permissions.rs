@@ -1,5 +1,5 @@
 //! Tests of every method's permissions: a call gets the same verdict at the leader, at a follower and through another
-//! region. The tables of `tests/rights.txt` are generated here.
+//! region. The tables of `tests/permissions.txt` are generated here.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -256,7 +256,7 @@ fn paths() -> String {
     table
 }
 
-/// Compares a table of `tests/rights.txt` with what was found.
+/// Compares a table of `tests/permissions.txt` with what was found.
 fn check(heading: &str, found: &str) {
     let section = TABLES.split(&format!("\n== {heading}\n")).nth(1).unwrap_or_else(|| panic!("no {heading}"));
     let table = section.split("\n== ").next().unwrap();

@@ -48,7 +48,7 @@ use super::node_sessions::{NO_PATH, NodeSessions};
 pub(in crate::server) use self::served::unsupported;
 
 /// Time over which a fleet spreads its first heartbeats to a new leader that may be too old for pings.
-const GREETING_SPREAD: Duration = Duration::from_secs(5);
+const FIRST_HEARTBEAT_SPREAD: Duration = Duration::from_secs(5);
 
 /// The conditions that an outage of the servers causes. A whole fleet would publish them just as they end.
 const UNPUBLISHED_CONDITIONS: [&str; 8] = [
@@ -361,7 +361,7 @@ impl NodeAgent {
     pub(in crate::server) fn on_new_leader(&mut self, now: Instant, rng: &mut Rng) {
         self.pings.schedule.restart(now);
         if let Some(agent) = self.agent.as_mut().filter(|_| self.pings.accepted_at.is_none()) {
-            agent.hasten_heartbeat(now + rng.jitter(GREETING_SPREAD));
+            agent.hasten_heartbeat(now + rng.jitter(FIRST_HEARTBEAT_SPREAD));
         }
     }
 

@@ -20,7 +20,7 @@ pub(in crate::server) struct Terms {
 impl Terms {
     pub(in crate::server) fn of(settings: &Settings) -> Terms {
         let is_client = settings.like_consul.has_consul_membership;
-        let secret = Some(settings.belonging.given.clone()).filter(|secret| is_client && !secret.0.is_empty());
+        let secret = Some(settings.cluster_secrets.given.clone()).filter(|secret| is_client && !secret.0.is_empty());
         Terms {
             datacenter: is_client.then(|| settings.datacenter.clone()),
             secret: secret.map(|secret| (secret, Rng::from_seed(!settings.seed).uuid())),

@@ -463,7 +463,7 @@ fn large_state(bytes: u64) -> Option<Condition> {
 /// Reports a full quota in the namespace of Consul's keys, which all their programs share.
 fn full_quota(cx: &ServerContext<'_>) -> Option<Condition> {
     let (server, state) = (&cx.ctx.server, cx.current_state.load());
-    let is_full = || server.shares.taken(used_in(server, &state, &server.consul_namespace)) >= 1.0;
+    let is_full = || server.quotas.taken(used_in(server, &state, &server.consul_namespace)) >= 1.0;
     (state.kv_index().0 > 0 && is_full()).then(|| {
         let cause = "the namespace of Consul's keys is full, so no key can be added, not even for a lock";
         Condition::degraded("kv_quota_full", cause, "delete keys, or raise the limits per namespace")
@@ -490,10 +490,10 @@ fn restore_keys(cx: &ServerContext<'_>) -> String {
 /// Reports the keys that encrypt variables, or will encrypt the next one, and that this server has not loaded.
 fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     let state = cx.current_state.load();
-    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|cipher| cipher.has(key_id));
+    let has = |key_id: &str| cx.ctx.cipher.as_ref().is_some_and(|cipher| cipher.has(key_id));
     let values: u64 = state.key_uses().filter(|(key_id, _)| !has(key_id)).map(|(_, rows)| rows).sum();
     let newest = state.signing_keys().last().map(|key| key.key_id.as_str());
-    let mut others = newest.into_iter().chain(state.recovery().map(|record| &*record.sealed.key_id));
+    let mut others = newest.into_iter().chain(state.recovery().map(|record| &*record.encrypted.key_id));
     (values > 0 || others.any(|key_id| !has(key_id))).then(|| {
         let cause =
             format!("this server lacks keys of the key ring, and cannot read {values} stored values or secrets");

@@ -18,15 +18,19 @@ pub(super) fn reencrypt(
 ) {
     let mut bytes = 0;
     for row in state.kv_under_keys(key_ids).take(most) {
-        let Some(old) = &row.sealed else { continue };
+        let Some(old) = &row.encrypted else { continue };
         let size = row.key.len() + old.bytes.0.len();
         if batch.keys.len() == BATCH_VARS || bytes > 0 && bytes + size > BATCH_BYTES {
             break;
         }
         match cipher.decrypt_value(&row.key, old).and_then(|plain| cipher.encrypt_value(0, &row.key, &plain)) {
-            Ok(sealed) => {
+            Ok(encrypted) => {
                 bytes += size;
-                batch.keys.push(ReencryptedKey { key: Arc::clone(&row.key), modify_index: row.modify_index, sealed });
+                batch.keys.push(ReencryptedKey {
+                    key: Arc::clone(&row.key),
+                    modify_index: row.modify_index,
+                    encrypted,
+                });
             }
             Err(error) => {
                 batch.damaged += 1;

@@ -20,7 +20,7 @@ pub(super) fn reencrypt(
         }
         match cipher.reencrypt_secret(copy) {
             Ok(copy) => {
-                bytes += copy.holder.len() + copy.sealed.bytes.0.len();
+                bytes += copy.holder.len() + copy.encrypted.bytes.0.len();
                 batch.secrets.push(copy);
             }
             Err(error) => {

@@ -10,7 +10,7 @@ use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, WhoAmIResponse};
 use crate::wire::body::catalog::Endpoints;
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::QueryMeta;
-use crate::wire::body::registration::ServiceRights;
+use crate::wire::body::registration::ServicePermissions;
 use crate::wire::body::service::ServiceByNameResponse;
 use crate::wire::msgpack::{Encoder, Fields};
 
@@ -46,7 +46,7 @@ impl Catalog {
             let writes_agent = query.auth_token == "writer";
             let reads_agent = writes_agent || query.auth_token == "reader";
             return Some(Ok(
-                ServiceRights { has_acls: true, reads_agent, writes_agent, ..Default::default() }.to_bytes()
+                ServicePermissions { has_acls: true, reads_agent, writes_agent, ..Default::default() }.to_bytes()
             ));
         }
         if call.method == "ACL.WhoAmI" {

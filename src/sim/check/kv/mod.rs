@@ -38,7 +38,7 @@ struct Call<'a> {
 
 pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let of_kv = case.history.operations.iter().filter_map(|operation| {
-        let Request::Kv(request) = &operation.asked else { return None };
+        let Request::Kv(request) = &operation.request else { return None };
         let reply = if let Outcome::Done(Reply::Kv(reply)) = &operation.outcome { Some(reply) } else { None };
         Some(Call { operation, request, reply })
     });
@@ -52,9 +52,9 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let versions = replay(case, violations);
     check_once(case, &calls, violations);
     check_order(case, &calls, &versions, violations);
-    let promised = promised_lives(case, &calls);
+    let promised = promised_incarnations(case, &calls);
     check_holders(&calls, &promised, violations);
-    check_lives(&calls, &promised, &versions, violations);
+    check_incarnations(&calls, &promised, &versions, violations);
     check_guards(case, &calls, &versions, violations);
 }
 
@@ -84,7 +84,11 @@ fn replay(case: &Case<'_>, violations: &mut Vec<String>) -> Vec<Version> {
             violations.push(format!("two holders: the restore at {} changed the sessions or their keys", step.index));
         }
         if versions.last().is_none_or(|last| last.model != model) {
-            let firsts = case.history.lives.iter().filter_map(|life| life.applied.range(step.index..).next());
+            let firsts = case
+                .history
+                .incarnations
+                .iter()
+                .filter_map(|incarnation| incarnation.applied.range(step.index..).next());
             let applied = firsts.map(|(_, at)| *at).min().unwrap_or(case.end);
             versions.push(Version { index: step.index, applied, model: model.clone() });
         }
@@ -198,20 +202,20 @@ fn is_entry_of(request: &KvRequest, reply: &KvReply, step: &Step) -> bool {
 
 /// Returns for each session the time until which its owner may count on it: twice its TTL from the sending of its
 /// last renewal that succeeded.
-fn promised_lives<'a>(case: &Case<'_>, calls: &[Call<'a>]) -> BTreeMap<&'a str, Instant> {
-    let mut lives: BTreeMap<&str, (Duration, Instant)> = BTreeMap::new();
+fn promised_incarnations<'a>(case: &Case<'_>, calls: &[Call<'a>]) -> BTreeMap<&'a str, Instant> {
+    let mut incarnations: BTreeMap<&str, (Duration, Instant)> = BTreeMap::new();
     for call in calls {
         match (call.request, call.reply) {
             (KvRequest::Create { ttl, .. }, Some(KvReply::Created { id, .. })) => {
-                lives.insert(id, ((2 * *ttl).saturating_sub(case.skew(2 * *ttl)), call.operation.invoked));
+                incarnations.insert(id, ((2 * *ttl).saturating_sub(case.skew(2 * *ttl)), call.operation.invoked));
             }
             (KvRequest::Renew(id), Some(_)) => {
-                lives.entry(id).and_modify(|(_, renewed)| *renewed = call.operation.invoked);
+                incarnations.entry(id).and_modify(|(_, renewed)| *renewed = call.operation.invoked);
             }
             _ => {}
         }
     }
-    lives.into_iter().map(|(id, (life, renewed))| (id, renewed + life)).collect()
+    incarnations.into_iter().map(|(id, (incarnation, renewed))| (id, renewed + incarnation)).collect()
 }
 
 /// Checks that two clients never both have reason to believe that they hold a key.
@@ -241,7 +245,7 @@ fn check_holders(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, violati
 }
 
 /// Checks that only its owner's request ends a session before its time.
-fn check_lives(
+fn check_incarnations(
     calls: &[Call<'_>],
     promised: &BTreeMap<&str, Instant>,
     versions: &[Version],

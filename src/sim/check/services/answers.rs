@@ -55,14 +55,14 @@ fn answered<'a>(case: &Case<'a>) -> Vec<(&'a Lookup, &'a Answer)> {
 pub(super) fn order(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let mut given: BTreeMap<(usize, &str), (usize, &Lookup)> = BTreeMap::new();
     for (lookup, answer) in answered(case) {
-        let last = given.get(&(lookup.life, lookup.service));
+        let last = given.get(&(lookup.incarnation, lookup.service));
         let Some(position) = oldest_shown(versions, last.map_or(0, |(position, _)| *position), lookup, answer) else {
             return Err(match last.filter(|_| oldest_shown(versions, 0, lookup, answer).is_some()) {
                 Some((_, last)) => format!("a DNS answer is older than an earlier one: {lookup:?} follows {last:?}"),
                 None => format!("a DNS answer shows no version of the registry: {lookup:?}"),
             });
         };
-        given.insert((lookup.life, lookup.service), (position, lookup));
+        given.insert((lookup.incarnation, lookup.service), (position, lookup));
     }
     Ok(())
 }
@@ -70,35 +70,40 @@ pub(super) fn order(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), Str
 /// Returns the processes of the servers.
 fn servers<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a ProcessRecord> {
     let history = case.history;
-    history.lives.iter().filter(|life| !life.is_relay && history.machines.on_host(life.site).is_none())
+    history
+        .incarnations
+        .iter()
+        .filter(|incarnation| !incarnation.is_relay && history.machines.on_host(incarnation.host).is_none())
 }
 
 /// Returns whether the agent of a lookup could reach a server for certain, with or without a leader.
 fn reaches_server(case: &Case<'_>, lookup: &Lookup, answer: &Answer) -> bool {
     let (Some(machine), Some(agent)) =
-        (case.history.machines.on_host(lookup.host), case.history.lives.get(lookup.life))
+        (case.history.machines.on_host(lookup.host), case.history.incarnations.get(lookup.incarnation))
     else {
         return false;
     };
     let is_connected = |server: &ProcessRecord| {
-        let mut ends = servers(case).filter(|other| other.site == server.site).filter_map(|other| other.ended);
+        let mut ends = servers(case).filter(|other| other.host == server.host).filter_map(|other| other.ended);
         let is_restart = ends.any(|end| end <= server.started && server.started <= end + RESTART_MAX);
         let was_outage = servers(case).all(|other| !runs(other, before(server.started, RESTART_MAX), server.started));
         let wait = if is_restart && !was_outage { CONNECTED_AFTER } else { RECONNECTED_AFTER };
-        runs(server, before(lookup.asked_at, wait), answer.at)
+        runs(server, before(lookup.requested_at, wait), answer.at)
     };
-    is_settled(case, machine, lookup.asked_at)
+    is_settled(case, machine, lookup.requested_at)
         || (has_sound_links(case, machine)
-            && agent.started + CONNECTED_AFTER <= lookup.asked_at
+            && agent.started + CONNECTED_AFTER <= lookup.requested_at
             && servers(case).any(is_connected))
 }
 
 /// Returns the highest index that every server which may have answered a lookup had applied.
 fn applied_by_all(case: &Case<'_>, lookup: &Lookup, answer: &Answer) -> u64 {
-    let from = before(lookup.asked_at, READ_LIMIT);
-    let running = servers(case).filter(|life| life.started <= answer.at && life.ended.is_none_or(|end| from <= end));
-    let applied =
-        |life: &ProcessRecord| life.applied.iter().rfind(|(_, at)| **at <= from).map_or(0, |(index, _)| *index);
+    let from = before(lookup.requested_at, READ_LIMIT);
+    let running = servers(case)
+        .filter(|incarnation| incarnation.started <= answer.at && incarnation.ended.is_none_or(|end| from <= end));
+    let applied = |incarnation: &ProcessRecord| {
+        incarnation.applied.iter().rfind(|(_, at)| **at <= from).map_or(0, |(index, _)| *index)
+    };
     running.map(applied).min().unwrap_or(0)
 }
 

@@ -71,7 +71,7 @@ fn holds(state: &State, node_id: &str, check: &str) -> bool {
 /// Checks that no session outlives its check, unless a restore has taken the check away, and that a session whose check
 /// holds can only expire.
 pub(super) fn sessions(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
-    let created = case.history.operations.iter().filter_map(|one| match (&one.asked, &one.outcome) {
+    let created = case.history.operations.iter().filter_map(|one| match (&one.request, &one.outcome) {
         (
             Request::Service(ServiceRequest::Catalog(CatalogRequest::Session { node_id, check })),
             Outcome::Done(Reply::Service(ServiceReply::Session(id))),

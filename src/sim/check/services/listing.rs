@@ -49,12 +49,12 @@ fn during<'a, 'b>(versions: &'a [Version<'b>], from: Instant, to: Instant) -> &'
 
 /// Returns the processes that have run on a machine.
 fn agents<'a>(case: &Case<'a>, machine: &'a Machine) -> impl Iterator<Item = &'a ProcessRecord> {
-    case.history.lives.iter().filter(|life| life.site == machine.host)
+    case.history.incarnations.iter().filter(|incarnation| incarnation.host == machine.host)
 }
 
 /// Returns whether a process ran from `from` to `to` without being asked to stop.
-pub(super) fn runs(life: &ProcessRecord, from: Instant, to: Instant) -> bool {
-    life.started <= from && life.stopping.or(life.ended).is_none_or(|end| to < end)
+pub(super) fn runs(incarnation: &ProcessRecord, from: Instant, to: Instant) -> bool {
+    incarnation.started <= from && incarnation.stopping.or(incarnation.ended).is_none_or(|end| to < end)
 }
 
 /// Returns whether nothing can delay a machine's messages. The first machine always has a fault of its connections.
@@ -76,7 +76,7 @@ pub(super) fn is_settled(case: &Case<'_>, machine: &Machine, at: Instant) -> boo
         && is_calm
         && case.history.is_one_reign(start, to)
         && !was_cut_off
-        && agents(case, machine).any(|life| runs(life, start, to))
+        && agents(case, machine).any(|incarnation| runs(incarnation, start, to))
 }
 
 /// Returns whether an operator has drained or purged a node so recently that its instances may be missing at `at`.
@@ -164,16 +164,16 @@ impl Claim<'_> {
     fn check_dns(&self, case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
         let (machines, instance) = (&case.history.machines, SocketAddr::from((self.machine.address(), self.port)));
         for lookup in machines.lookups.iter().filter(|one| one.service == self.service) {
-            let (asked_at, answer) = (lookup.asked_at, lookup.answer.as_ref());
+            let (requested_at, answer) = (lookup.requested_at, lookup.answer.as_ref());
             let is_listed = answer.is_some_and(|answer| answer.instances.contains(&instance));
             let is_wrong = if self.is_healthy { !is_listed && lookup.tag.is_none() } else { is_listed };
             if is_wrong
-                && self.period.contains(&asked_at)
+                && self.period.contains(&requested_at)
                 && answer.is_none_or(|answer| self.period.contains(&answer.at))
-                && machines.on_host(lookup.host).is_some_and(|asked| is_settled(case, asked, asked_at))
-                && self.is_binding(case, versions, asked_at)
+                && machines.on_host(lookup.host).is_some_and(|request| is_settled(case, request, requested_at))
+                && self.is_binding(case, versions, requested_at)
             {
-                return Err(format!("{}: {lookup:?}", self.violation("DNS", asked_at)));
+                return Err(format!("{}: {lookup:?}", self.violation("DNS", requested_at)));
             }
         }
         Ok(())
@@ -217,7 +217,9 @@ pub(super) fn steady_registrant(case: &Case<'_>, versions: &[Version<'_>]) -> Re
 /// Returns the time at which the TTL of a program that died at `died` has run out, as its agent must know at `at`.
 fn ttl_end(case: &Case<'_>, machine: &Machine, died: Instant, at: Instant) -> Instant {
     // An agent that starts before the TTL has run out gives it a whole new one.
-    let starts = agents(case, machine).map(|life| life.started).filter(|started| *started <= at.min(died + TTL + TURN));
+    let starts = agents(case, machine)
+        .map(|incarnation| incarnation.started)
+        .filter(|started| *started <= at.min(died + TTL + TURN));
     starts.fold(died, Instant::max) + TTL
 }
 

@@ -252,9 +252,9 @@ impl History {
 
     /// Records that a write has changed a variable from `old` to `new`.
     fn record(&mut self, at: EntryPosition, op: &VarOp, [old, new]: [Option<&Var>; 2], terms: &VersionTerms) {
-        let replaced = old.and_then(|old| Some((old, old.sealed.as_ref()?)));
+        let replaced = old.and_then(|old| Some((old, old.encrypted.as_ref()?)));
         let content = match new {
-            Some(new) if new.sealed.is_some() => Content::Current,
+            Some(new) if new.encrypted.is_some() => Content::Current,
             Some(_) => Content::NoItems,
             None => Content::Deleted,
         };
@@ -348,7 +348,7 @@ impl History {
                 let is_meant =
                     |version: &Arc<Version>| version.number == item.modify_index && version.stored_items().is_some();
                 if let Some(position) = edit.row.versions.iter().position(is_meant) {
-                    edit.set_content(position, Content::Replaced(item.sealed.clone()));
+                    edit.set_content(position, Content::Replaced(item.encrypted.clone()));
                 }
             });
         }

@@ -15,7 +15,7 @@ impl State {
         for row in current.history.table.rows() {
             let (namespace, path) = row.name();
             let (old, new) = (current.var(namespace, path), self.var(namespace, path));
-            let [old_items, new_items] = [old, new].map(|var| var.and_then(|var| var.sealed.as_ref()));
+            let [old_items, new_items] = [old, new].map(|var| var.and_then(|var| var.encrypted.as_ref()));
             let [old_time, new_time] = [old, new].map(|var| var.map(|var| var.modify_time));
             let content = match new {
                 // A later namespace of this name may have other users.
@@ -28,11 +28,11 @@ impl State {
             };
             self.history.edit(at.index, &row.key, |edit| {
                 let Some(content) = content else { return edit.keep_newest(0) };
-                old.and_then(|old| Some((old, old.sealed.as_ref()?)))
+                old.and_then(|old| Some((old, old.encrypted.as_ref()?)))
                     .into_iter()
                     .for_each(|(old, items)| edit.keep_replaced(old, items));
                 let (number, date, is_first) =
-                    (at.index.0, at.date_unix_nanos, old.is_none_or(|old| old.sealed.is_none()));
+                    (at.index.0, at.date_unix_nanos, old.is_none_or(|old| old.encrypted.is_none()));
                 edit.push(Version { number, date, author: Arc::from(RESTORE_AUTHOR), is_first, content });
             });
         }

@@ -134,7 +134,7 @@ impl State {
     pub(crate) fn would_keep<'a>(&self, vars: impl Iterator<Item = &'a Var>, room_bytes: u64) -> bool {
         let (mut needs, mut own) = (BTreeMap::<&str, u64>::new(), "");
         for var in vars {
-            let Some(items) = &var.sealed else { continue };
+            let Some(items) = &var.encrypted else { continue };
             let texts = AUTHOR_BYTES + (var.namespace.len() + var.path.len()) as u64;
             *needs.entry(directory(&var.path)).or_default() += 2 * (VERSION_BYTES + texts) + items.bytes.0.len() as u64;
             own = &var.namespace;

@@ -52,14 +52,14 @@ fn templated_policies_grant_their_rules() {
         let secret = made.ok()?.tokens.remove(0).secret_id;
         world.reload_kv();
         let acl = consul_access(&secret, &world.state, &world.ctx).unwrap().acl;
-        let rights = [
+        let permissions = [
             acl.reads_instance("default", "db", "n"),
             acl.writes_consul_service("default", "web"),
             acl.writes_consul_service("default", "db"),
             acl.writes_consul_node("web"),
             acl.writes_consul_acls() == Some(true),
         ];
-        Some(rights.map(|has| if has { '+' } else { '-' }).iter().collect::<String>())
+        Some(permissions.map(|has| if has { '+' } else { '-' }).iter().collect::<String>())
     };
     for (template, variable, wanted) in [
         ("builtin/dns", "", Some("+----")),

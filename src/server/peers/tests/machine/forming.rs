@@ -34,7 +34,7 @@ impl Net {
         self.kill(n);
         let settings = &mut self.hosts[n].settings;
         settings.like_consul.admit = admit;
-        settings.belonging.given = KeyFile(key.map(|byte| vec![byte; 32]).unwrap_or_default());
+        settings.cluster_secrets.given = KeyFile(key.map(|byte| vec![byte; 32]).unwrap_or_default());
         self.start(n);
     }
 

@@ -28,7 +28,7 @@ impl Net {
     }
 
     pub(super) fn kept(&self, n: usize) -> &SecretFile {
-        &self.hosts[n].settings.belonging.kept
+        &self.hosts[n].settings.cluster_secrets.kept
     }
 
     fn assert_linked(&self, among: &[usize]) {
@@ -47,7 +47,7 @@ fn returning_member_gets_the_secret_and_an_impostor_does_not() {
     net.lead(0, Duration::from_secs(5));
     assert!(!net.kept(0).is_strict && net.kept(0) == net.kept(1) && net.kept(0).number > 0);
     // Two leaders made one each: the newer one counts.
-    net.hosts[2].settings.belonging.kept =
+    net.hosts[2].settings.cluster_secrets.kept =
         SecretFile { number: 1, secret: KeyFile(vec![3; 32]), ..SecretFile::default() };
     net.start(2);
     net.lead(0, Duration::from_secs(5));
@@ -69,7 +69,7 @@ fn returning_member_gets_the_secret_and_an_impostor_does_not() {
 fn secret_proof_cannot_be_replayed_on_another_link() {
     let given = |n: usize| {
         let mut settings = Net::new(3, 3, 1).hosts.remove(n).settings;
-        settings.belonging.given = KeyFile(vec![1; 32]);
+        settings.cluster_secrets.given = KeyFile(vec![1; 32]);
         settings.entropy.0 = [n as u8; 32];
         Proofs::new(&settings)
     };
@@ -99,7 +99,7 @@ fn secret_proof_cannot_be_replayed_on_another_link() {
 fn rotated_secret_is_refused_although_a_file_still_has_it() {
     let proofs = |n: usize, kept: SecretFile| {
         let mut settings = Net::new(3, 3, 1).hosts.remove(n).settings;
-        settings.belonging = ClusterSecrets { kept, given: KeyFile(vec![1; 32]) };
+        settings.cluster_secrets = ClusterSecrets { kept, given: KeyFile(vec![1; 32]) };
         Proofs::new(&settings)
     };
     let kept = SecretFile { number: 9, secret: KeyFile(vec![2; 32]), is_strict: true, ..SecretFile::default() };

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::background_file::FileKind;
 use crate::edge::sys::service_file;
-use crate::wire::body::registration::OwnRights;
+use crate::wire::body::registration::OwnPermissions;
 
 pub(super) const FILE: FileKind = FileKind {
     name: "permissions.json",
@@ -22,15 +22,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 struct Stored {
     format: u32,
     #[serde(flatten)]
-    rights: OwnRights,
+    rights: OwnPermissions,
 }
 
-pub(super) fn to_bytes(rights: OwnRights) -> Vec<u8> {
+pub(super) fn to_bytes(rights: OwnPermissions) -> Vec<u8> {
     serde_json::to_vec(&Stored { format: FORMAT, rights }).unwrap_or_default()
 }
 
 /// Returns the stored permissions. An unusable file counts as absent.
-pub(super) fn read(state_dir: &Path) -> Option<OwnRights> {
+pub(super) fn read(state_dir: &Path) -> Option<OwnPermissions> {
     let bytes = service_file::read(&state_dir.join(FILE.name), FILE_BYTES_MAX).ok()?;
     serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT).map(|stored| stored.rights)
 }
@@ -52,6 +52,8 @@ mod tests {
         assert_eq!((rights.has_acls, &*rights.rules[0].name), (true, "web*"));
         assert_eq!(to_bytes(rights), FORMAT_1.trim_ascii_end());
         assert!(stored(&FORMAT_1[..20]).is_none());
-        assert!(stored(&to_bytes(OwnRights { is_drained: true, ..OwnRights::default() })).unwrap().is_drained);
+        assert!(
+            stored(&to_bytes(OwnPermissions { is_drained: true, ..OwnPermissions::default() })).unwrap().is_drained
+        );
     }
 }

@@ -84,7 +84,7 @@ pub struct Host {
     /// The monotonic clock.
     pub clock: HostClock,
     /// Index in the history of the process that runs here.
-    pub life: Option<usize>,
+    pub incarnation: Option<usize>,
     /// Whether the host is retired and starts no more processes.
     pub gone: bool,
     /// The number that the server's IDs derive from, if that is not the host's own: after a wipe, or in a copy.
@@ -119,7 +119,7 @@ pub(crate) fn address(host: HostNumber) -> String {
 }
 
 /// Returns the host with this RPC address.
-pub(crate) fn site_of(address: &str) -> Option<HostNumber> {
+pub(crate) fn host_of(address: &str) -> Option<HostNumber> {
     address.strip_prefix("10.0.0.")?.strip_suffix(":4647")?.parse::<usize>().ok()?.checked_sub(1)
 }
 
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn addresses_map_back_to_their_hosts() {
-        assert_eq!((0..9).map(|host| site_of(&address(host)).unwrap()).collect::<Vec<_>>(), (0..9).collect::<Vec<_>>());
-        assert!(["", "10.0.0.0:4647", "10.0.0.x:4647", "10.0.0.1:4646"].iter().all(|text| site_of(text).is_none()));
+        assert_eq!((0..9).map(|host| host_of(&address(host)).unwrap()).collect::<Vec<_>>(), (0..9).collect::<Vec<_>>());
+        assert!(["", "10.0.0.0:4647", "10.0.0.x:4647", "10.0.0.1:4646"].iter().all(|text| host_of(text).is_none()));
         assert_ne!(replica_id(0), replica_id(1));
     }
 }

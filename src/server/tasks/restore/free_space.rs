@@ -45,22 +45,22 @@ pub(super) fn decoding_bytes(encoded_bytes: u64, rows: u64) -> u64 {
 }
 
 /// The memory that a restore may take at a server. Saves take none of it, because a restore ends them.
-pub(in crate::server) struct Room {
+pub(in crate::server) struct FreeSpace {
     bytes: u64,
     /// The memory of the current state.
     current_bytes: u64,
     server: String,
 }
 
-impl Room {
+impl FreeSpace {
     #[cfg(test)]
-    pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, current_bytes: 0, server: String::new() };
+    pub(super) const UNLIMITED: FreeSpace = FreeSpace { bytes: u64::MAX, current_bytes: 0, server: String::new() };
 
     /// Returns what the current state leaves of the usable part of a server's `memory_bytes`, once its history has yielded.
-    pub(in crate::server) fn beside(state: &State, (memory_bytes, server): (usize, &str)) -> Room {
+    pub(in crate::server) fn beside(state: &State, (memory_bytes, server): (usize, &str)) -> FreeSpace {
         let current_bytes = data_bytes(state) as u64 + state.history_bytes().min(least_history(memory_bytes));
         let bytes = usable_bytes(memory_bytes).saturating_sub(current_bytes);
-        Room { bytes, current_bytes, server: server.to_owned() }
+        FreeSpace { bytes, current_bytes, server: server.to_owned() }
     }
 
     /// Appends to an archive or to its encoded state, of which a restore holds both at once. The buffer grows in small
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_large_buffer_has_little_unused_capacity() {
         let (mut buffer, piece) = (Vec::new(), vec![0; 65_536]);
-        (0..520).for_each(|_| Room::UNLIMITED.append(&mut buffer, &piece).unwrap());
+        (0..520).for_each(|_| FreeSpace::UNLIMITED.append(&mut buffer, &piece).unwrap());
         assert!(buffer.capacity() <= buffer.len() + (4 << 20), "{}", buffer.capacity());
     }
 }

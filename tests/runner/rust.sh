@@ -76,8 +76,8 @@ optimized_simulation() {
 }
 
 over_postgres() {
-    label=postgres HOLDFAST_TEST_ENGINE=postgres program daemons --test-threads 4 variables:: locks:: calls:: acl:: client_library:: \
-        cli_history::
+    label=postgres HOLDFAST_TEST_ENGINE=postgres program daemons --test-threads 4 variables::{recorded,history}:: \
+        calls:: acl::{tokens,consul}:: client_library::
 }
 
 # shellcheck disable=SC2086

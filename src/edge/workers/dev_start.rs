@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use log::{Level, Record};
 
 /// The beginnings of the lines about routine steps, which matter only in a real cluster. All other lines stay, since a
-/// script may wait for any of them. `dev_start_is_short` in `tests/daemons/first_minute.rs` notices a reworded one.
+/// script may wait for any of them. `dev_start_is_short` in `tests/daemons/process/start.rs` notices a reworded one.
 const ROUTINE: [&str; 9] = [
     "planning with ",
     "Recovering raft logs ",

@@ -1,0 +1,4 @@
+//! Consul's keys and sessions.
+
+mod keys;
+mod session_checks;

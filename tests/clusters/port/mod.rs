@@ -1,0 +1,5 @@
+//! Forwarded calls, and load.
+
+mod forwarding;
+mod overload;
+mod top;

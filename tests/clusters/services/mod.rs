@@ -1,0 +1,5 @@
+//! Nodes and their services.
+
+mod nodes;
+mod unlisting;
+mod watch;

@@ -1,0 +1,5 @@
+//! Tokens, policies and logins.
+
+mod consul;
+mod login;
+mod tokens;

@@ -1,0 +1,13 @@
+//! Consul's API, files and commands.
+
+mod agent_routes;
+mod catalog;
+mod command;
+pub mod discovery;
+pub mod files;
+mod habits;
+mod import;
+mod keys;
+mod programs;
+mod session_checks;
+mod shapes;

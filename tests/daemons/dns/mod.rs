@@ -1,0 +1,5 @@
+//! The DNS port.
+
+mod listeners;
+mod recursors;
+mod zone;

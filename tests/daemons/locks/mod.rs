@@ -1,0 +1,5 @@
+//! Locks.
+
+mod calls;
+mod command;
+mod stopped_holders;

@@ -1,0 +1,5 @@
+//! The engine postgres.
+
+mod connections;
+mod history;
+mod lease;

@@ -1,0 +1,3 @@
+//! Relays.
+
+mod operators;

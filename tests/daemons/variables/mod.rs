@@ -1,0 +1,6 @@
+//! Variables and their history.
+
+mod history;
+mod items;
+mod recorded;
+mod trees;

@@ -212,12 +212,12 @@ macro_rules! methods {
     ($($method:ident $weight:ident $($flag:ident $(($value:expr))?)* => $run:expr,
         $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
         /// The positions of the methods.
-        enum At { $($method),* }
+        enum Position { $($method),* }
 
         /// All methods, sorted by name.
         pub(super) static METHODS: &[Method] = &[$(Method {
-            name: same(declared::$method::NAME, declared::METHODS[At::$method as usize].name),
-            access: declared::METHODS[At::$method as usize].access,
+            name: same(declared::$method::NAME, declared::METHODS[Position::$method as usize].name),
+            access: declared::METHODS[Position::$method as usize].access,
             weight: $weight,
             heartbeat: Row { $($flag: flag!($($value)?),)* ..FOREIGN }.heartbeat,
             run: |request, state, ctx| into_outcome($run(&Call::<declared::$method>::of(request), state, ctx)),
@@ -228,7 +228,7 @@ macro_rules! methods {
             &[$(row_of!($method $($flag $(($value))?)*, $permission, $audit, $($new)? $((nomad $nomad))?),)*];
 
         $(impl Served for declared::$method {
-            const AT: usize = At::$method as usize;
+            const AT: usize = Position::$method as usize;
         })*
     };
 }
@@ -481,12 +481,12 @@ methods! {
 macro_rules! streaming_methods {
     ($($method:ident $($flag:ident)* => $run:expr, $may_go_on:expr,
         $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
-        enum StreamAt { $($method),* }
+        enum StreamPosition { $($method),* }
 
         /// All streaming methods, sorted by name.
         pub(super) static STREAMING: &[StreamingMethod] = &[$(StreamingMethod {
-            name: same(declared::$method::NAME, declared::STREAMING[StreamAt::$method as usize].0),
-            access: declared::STREAMING[StreamAt::$method as usize].1,
+            name: same(declared::$method::NAME, declared::STREAMING[StreamPosition::$method as usize].0),
+            access: declared::STREAMING[StreamPosition::$method as usize].1,
             run: |request, state, ctx| $run(&Call::<declared::$method>::of(request), state, ctx),
             may_go_on: $may_go_on,
         },)*];

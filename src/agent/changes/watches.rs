@@ -66,6 +66,7 @@ impl Watches {
     }
 
     /// Returns up to `most` of the reads that must be answered now. Their permissions are to be checked anew.
+    #[expect(clippy::vec_box, reason = "the calls stay in their boxes")]
     pub(super) fn take_ended(&mut self, now: Instant, agent: Option<&Agent>, most: usize) -> Vec<Box<ProgramCall>> {
         match agent {
             None => self.end_all(now),

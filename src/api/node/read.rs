@@ -37,8 +37,10 @@ pub(in crate::api) fn may_see(node_id: &str, acl: &Acl, state: &State) -> bool {
     acl.node_read() || state.node(node_id).is_some_and(|node| acl.reads_consul_node(&node.name))
 }
 
+type Seen<'a> = Cow<'a, Arc<Node>>;
+
 /// Returns a node as far as the caller may read it. Consul's policies allow only what the catalog has.
-fn seen<'a>(node: &'a Arc<Node>, acl: &Acl) -> Option<Cow<'a, Arc<Node>>> {
+fn seen<'a>(node: &'a Arc<Node>, acl: &Acl) -> Option<Seen<'a>> {
     if acl.node_read() {
         return Some(Cow::Borrowed(node));
     }
@@ -133,7 +135,7 @@ fn page<'a>(
     query: &'a QueryOptions,
     (pool, acl): (Option<&'a str>, &Acl),
     filter: Option<&Filter>,
-) -> Result<(Vec<Cow<'a, Arc<Node>>>, String), HandlerError> {
+) -> Result<(Vec<Seen<'a>>, String), HandlerError> {
     let rows = state.nodes_in(&page::span(query)).filter(|node| pool.is_none_or(|pool| *node.node_pool == *pool));
     let (nodes, next) = page::page(query, rows.filter_map(|node| seen(node, acl)), |node| {
         let Some(filter) = filter else { return Ok(true) };

@@ -153,7 +153,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
 fn every_default_passes_its_own_check() {
     for key in KEYS {
         let is_value = matches!(key.default, WhenUnset::Value(_));
-        assert_eq!(reader::default(key.name).is_some(), is_value, "{}", key.name);
+        assert_eq!(reader::values::default(key.name).is_some(), is_value, "{}", key.name);
     }
 }
 

@@ -88,9 +88,8 @@ impl ReadBatches {
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let Some((origin, active)) = cx.calls.origin_and_active(id) else { return false };
         // The DNS port merges its equal lookups itself.
-        if !active.query.method.is(methods::KvRead)
-            && !(matches!(origin, Origin::Http { .. }) && is_lookup(&active.query))
-        {
+        let is_http_lookup = || matches!(origin, Origin::Http { .. }) && is_lookup(&active.query);
+        if !active.query.method.is(methods::KvRead) && !is_http_lookup() {
             return false;
         }
         let Some(in_progress) = self.in_progress.count(active) else { return false };

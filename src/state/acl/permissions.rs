@@ -5,253 +5,29 @@
 //!
 //! **Invariant:** the globs of a [`RuleSet`] are sorted by precedence, so the first match is the best.
 
+mod bits;
 mod consul;
 mod keys;
+mod patterns;
 mod prefixes;
 mod services;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub(crate) use self::bits::JobCapability;
+pub(crate) use self::bits::OperatorCapability;
+pub use self::bits::VarCapability;
+use self::bits::{
+    Bits, DENY, DESTROY, READ, SEES, WRITE, has, namespace_bits, node_pool_bits, operator_bits, variable_bits,
+};
+use self::patterns::{Glob, GlobsByStart, Pattern};
 use crate::state::acl::capabilities;
 use crate::state::acl::rules::Rules;
 use crate::state::acl::union::{Mergeable, Union};
 
 pub(crate) use self::services::published_by_rules;
-
-/// A capability on a variable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum VarCapability {
-    /// Seeing that the variable exists.
-    List,
-    /// Reading the items.
-    Read,
-    /// Writing the variable and using its lock.
-    Write,
-    /// Deleting the variable and breaking its lock.
-    Destroy,
-    /// Seeing who holds the lock and until when (an extension, R8.10). Implied by read.
-    LockRead,
-    /// Reading earlier versions (an extension). Implies read.
-    History,
-}
-
-/// A capability of the `operator` block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OperatorCapability {
-    /// Saving snapshots.
-    SnapshotSave,
-    /// Accepted for compatibility with Nomad's policies.
-    LicenseRead,
-    /// Listing the key ring.
-    KeyringRead,
-    /// Creating a new key.
-    KeyringRotate,
-    /// Deleting a key.
-    KeyringDelete,
-}
-
-/// A capability on the jobs of a namespace and on the objects that belong to them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JobCapability {
-    /// Listing jobs.
-    ListJobs,
-    /// Listing and reading allocations, evaluations, deployments and services.
-    ReadJob,
-    /// Publishing and deleting the instances of services.
-    SubmitJob,
-    /// Deleting the instances of services.
-    DeleteServiceRegistration,
-}
-
-/// Capabilities as bits. A set with [`DENY`] allows nothing.
-type Bits = u8;
-
-const LIST: Bits = 1;
-const READ: Bits = 1 << 1;
-const WRITE: Bits = 1 << 2;
-const DESTROY: Bits = 1 << 3;
-const LOCK_READ: Bits = 1 << 4;
-/// Any capability of a namespace.
-const SEES: Bits = 1 << 5;
-const HISTORY: Bits = 1 << 6;
-const DENY: Bits = 1 << 7;
-
-impl VarCapability {
-    fn bit(self) -> Bits {
-        match self {
-            VarCapability::List => LIST,
-            VarCapability::Read => READ,
-            VarCapability::Write => WRITE,
-            VarCapability::Destroy => DESTROY,
-            VarCapability::LockRead => LOCK_READ,
-            VarCapability::History => HISTORY,
-        }
-    }
-}
-
-impl OperatorCapability {
-    fn bit(self) -> Bits {
-        match self {
-            OperatorCapability::SnapshotSave => 1,
-            OperatorCapability::LicenseRead => 1 << 1,
-            OperatorCapability::KeyringRead => 1 << 2,
-            OperatorCapability::KeyringRotate => 1 << 3,
-            OperatorCapability::KeyringDelete => 1 << 4,
-        }
-    }
-}
-
-impl JobCapability {
-    fn bit(self) -> Bits {
-        match self {
-            JobCapability::ListJobs => 1,
-            JobCapability::ReadJob => 1 << 1,
-            JobCapability::SubmitJob => 1 << 2,
-            JobCapability::DeleteServiceRegistration => 1 << 3,
-        }
-    }
-}
-
-fn namespace_bits(word: &str) -> Bits {
-    match word {
-        "list-jobs" => SEES | JobCapability::ListJobs.bit(),
-        "read-job" => SEES | JobCapability::ReadJob.bit(),
-        "submit-job" => SEES | JobCapability::SubmitJob.bit(),
-        "delete-service-registration" => SEES | JobCapability::DeleteServiceRegistration.bit(),
-        capabilities::DENY => DENY,
-        _ => SEES,
-    }
-}
-
-fn node_pool_bits(word: &str) -> Bits {
-    match word {
-        "read" => READ,
-        "write" => WRITE,
-        "delete" => DESTROY,
-        capabilities::DENY => DENY,
-        _ => 0,
-    }
-}
-
-fn variable_bits(word: &str) -> Bits {
-    match word {
-        "list" => LIST,
-        "read" => READ | LIST | LOCK_READ,
-        "write" => WRITE,
-        "destroy" => DESTROY,
-        "lock-read" => LOCK_READ,
-        "history" => HISTORY | READ | LIST | LOCK_READ,
-        capabilities::DENY => DENY,
-        _ => 0,
-    }
-}
-
-fn operator_bits(word: &str) -> Bits {
-    match word {
-        "snapshot-save" => OperatorCapability::SnapshotSave.bit(),
-        "license-read" => OperatorCapability::LicenseRead.bit(),
-        "keyring-read" => OperatorCapability::KeyringRead.bit(),
-        "keyring-rotate" => OperatorCapability::KeyringRotate.bit(),
-        "keyring-delete" => OperatorCapability::KeyringDelete.bit(),
-        capabilities::DENY => DENY,
-        _ => 0,
-    }
-}
-
-fn has(bits: Bits, wanted: Bits) -> bool {
-    bits & DENY == 0 && bits & wanted != 0
-}
-
-/// A name in which `*` stands for any run of characters.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Pattern(Box<str>);
-
-impl Pattern {
-    /// Returns the number of bytes that are not wildcards. The more there are, the less of a name the wildcards match.
-    fn literal_bytes(&self) -> usize {
-        self.0.bytes().filter(|byte| *byte != b'*').count()
-    }
-
-    /// Returns whether the pattern matches all of `name`.
-    fn matches(&self, name: &str) -> bool {
-        let Some((prefix, rest)) = self.split() else { return *self.0 == *name };
-        let Some(mut name) = name.strip_prefix(prefix) else { return false };
-        if rest.is_empty() {
-            return true;
-        }
-        // The earliest match of a part between two wildcards is always the best.
-        let mut parts = rest.rsplitn(2, '*');
-        let Some(suffix) = parts.next() else { return true };
-        for part in parts.next().unwrap_or_default().split('*').filter(|part| !part.is_empty()) {
-            match name.split_once(part) {
-                Some((_, after)) => name = after,
-                None => return false,
-            }
-        }
-        name.ends_with(suffix)
-    }
-
-    /// Returns whether the pattern matches at least one name that has this prefix.
-    fn matches_any_under(&self, prefix: &str) -> bool {
-        match self.split() {
-            Some((start, _)) => start.starts_with(prefix) || prefix.starts_with(start),
-            None => self.0.starts_with(prefix),
-        }
-    }
-
-    /// Returns whether the pattern matches every name that has this prefix.
-    fn matches_all_under(&self, prefix: &str) -> bool {
-        self.0.ends_with('*') && self.matches(prefix)
-    }
-
-    /// Returns the text before and after the first wildcard. For so few bytes, a loop is faster than `split_once`.
-    fn split(&self) -> Option<(&str, &str)> {
-        let at = self.0.bytes().position(|byte| byte == b'*')?;
-        Some((&self.0[..at], &self.0[at + 1..]))
-    }
-}
-
-/// A rule with a wildcard in its namespace or in its path.
-#[derive(Clone, Debug, PartialEq)]
-struct Glob {
-    literal_bytes: usize,
-    namespace: Pattern,
-    path: Pattern,
-    bits: Bits,
-}
-
-impl Glob {
-    /// Returns the sort key; the smallest wins. That is the glob whose wildcards match the fewest characters and, in a
-    /// tie, the last by namespace and path, as in Nomad.
-    fn order(&self) -> (Reverse<usize>, Reverse<&Pattern>, Reverse<&Pattern>) {
-        (Reverse(self.literal_bytes), Reverse(&self.namespace), Reverse(&self.path))
-    }
-}
-
-/// The positions of the globs of one namespace pattern, by the text before the first wildcard of their paths. Both the
-/// texts and the positions ascend.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct GlobsByStart(Vec<(Box<str>, Vec<usize>)>);
-
-impl GlobsByStart {
-    /// Passes `visit` the positions for each start that `path` has.
-    fn visit(&self, path: &str, mut visit: impl FnMut(&[usize])) {
-        let (mut starts, mut path) = (&self.0[..], path.as_bytes());
-        // A start of the path that sorts before a candidate is a start of the candidate too.
-        while let Some(((start, positions), before)) =
-            starts[..starts.partition_point(|(start, _)| start.as_bytes() <= path)].split_last()
-        {
-            let common = start.bytes().zip(path).take_while(|(one, other)| one == *other).count();
-            if common == start.len() {
-                visit(positions);
-            }
-            (starts, path) = (before, &path[..common]);
-        }
-    }
-}
 
 /// Rules by namespace and path. Rules for namespaces and node pools have an empty path.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -121,7 +121,7 @@ pub fn ctx() -> Ctx {
         consul_namespace: "default".to_owned(),
         consul_max_value_bytes: 512 * 1024,
         shares_log: false,
-        shares: Quotas::default(),
+        quotas: Quotas::default(),
         gives_open_snapshots: false,
         entropy: holdfast::internal::api::auth::secrets::Entropy([7; 32]),
         config_json: "{}".into(),

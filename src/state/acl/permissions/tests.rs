@@ -3,6 +3,8 @@
 use proptest::prelude::*;
 use serde_json::Value;
 
+use std::cmp::Reverse;
+
 use super::*;
 use crate::base::rng::Rng;
 

@@ -6,13 +6,13 @@ from browser import Browser
 from servers import Server, answer
 from services import row_has
 
-RULES = '''service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } key_prefix "app/" { policy = "read" }
-service "hidden" { policy = "deny" } node "vault" { policy = "deny" }'''
+RULES = '''service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }
+key_prefix "app/" { policy = "read" } service "hidden" { policy = "deny" } node "vault" { policy = "deny" }'''
 
 
 def consul_token_and_addresses(page: Browser, _: Server) -> list[str]:
     """The screens show what the catalog shows to the token, and open at Consul's addresses."""
-    server = Server(acl=True, consul=True, settings='[consul]\nui = true\n')
+    server = Server(acl=True, consul=True, settings='[consul]\nui = true\nnamespace = "cat"\n')
 
     def put(path: str, body: dict) -> dict:
         return server.consul('PUT', f'/v1/{path}', json.dumps(body).encode())
@@ -25,6 +25,7 @@ def consul_token_and_addresses(page: Browser, _: Server) -> list[str]:
             page.begin('')
 
     try:
+        server.api('PUT', '/v1/namespace/cat', {'Name': 'cat'})
         for node, name, port in ('lb', 'web', 80), ('vault', 'web', 81), ('lb', 'hidden', 82):
             put('catalog/register', {'Node': node, 'Address': '127.0.0.7', 'Service': {'Service': name, 'Port': port}})
         for key in 'app/db', 'other':
@@ -54,11 +55,18 @@ def consul_token_and_addresses(page: Browser, _: Server) -> list[str]:
         visit('/ui/dc1/kv/app/db/edit')
         page.click('button', 'Edit')
         page.click('button', 'Save')
-        page.see('lacks Consul’s rule key "…" { policy = "write" }')
+        page.see('lacks Consul’s rule key "app/db" { policy = "write" }')
+        visit('/ui/dc2/kv/app/db/edit')
+        page.see('This address is for the datacenter dc2')
         token = put('acl/token', {})['SecretID']
         visit('/ui/dc1/nodes/lb')
         page.see('Consul’s rule')
         assert '127.0.0.7' not in page.text()
+        token = server.token
+        visit('/ui/dc1/services/web')
+        page.see('2 of 2 instances')
+        page.click('nav a', 'Access')
+        page.see('consul acl token read')
     finally:
         page.open('about:blank')
         server.stop()

@@ -13,7 +13,8 @@ TOP = 'return document.querySelector(".side").scrollTop'
 
 def texts(selector: str) -> str:
     """Returns a script that joins the visible texts of some elements."""
-    return f'return [...document.querySelectorAll("{selector}")].filter(one => one.checkVisibility()).map(one => one.textContent).join()'
+    visible = f'[...document.querySelectorAll("{selector}")].filter(one => one.checkVisibility())'
+    return f'return {visible}.map(one => one.textContent).join()'
 
 
 def search_and_return(page: Browser, wanted: str, links: str, first: str) -> None:

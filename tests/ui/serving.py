@@ -14,15 +14,16 @@ from servers import Server, answer, eventually
 
 LIVE = 'return document.querySelector("#link").textContent === "Live"'
 ASK = '''window.offers = []; window.asking = new BroadcastChannel('holdfast-stand-in');
-    asking.onmessage = ({ data }) => data.standIn && offers.push(data.standIn); asking.postMessage({ isWanted: true });'''
+    asking.onmessage = ({ data }) => data.standIn && offers.push(data.standIn);
+    asking.postMessage({ isWanted: true });'''
 
 
 @contextlib.contextmanager
-def served(page: Browser, home: Path, profile: str = 'admin') -> Iterator[str]:
+def served(page: Browser, home: Path, profile: str = 'admin', *options: str) -> Iterator[str]:
     """Runs `holdfast ui --serve` with a profile, and yields its link."""
     environment = {'PATH': os.environ['PATH'], 'HOME': str(home), 'HOLDFAST_PROFILE': str(home / f'{profile}.json')}
     with open(home / 'link', 'wb') as link, open(home / 'remarks', 'wb') as remarks:
-        command = [DAEMON.removesuffix('d'), 'ui', '--serve']
+        command = [DAEMON.removesuffix('d'), 'ui', '--serve', *options]
         process = subprocess.Popen(command, env=environment, stdout=link, stderr=remarks)
     try:
         eventually('the link', lambda: process.poll() is not None or 'Ctrl-C' in (home / 'remarks').read_text())
@@ -113,6 +114,32 @@ def narrow_profile_in_two_tabs(page: Browser, _: Server) -> list[str]:
     return [answer('/v1/', 403)]
 
 
+def edit_outlives_the_command(page: Browser, _: Server) -> list[str]:
+    """An editor gets the stand-in of the next `ui --serve` from the tab that opens its link."""
+    with own_cluster(page) as home:
+        holdfast(home, 'var', 'put', 'app/db', 'user=web')
+        port = '--port', free_address().split(':')[1]
+        with contextlib.ExitStack() as first:
+            page.open(first.enter_context(served(page, home, 'admin', *port)))
+            page.element('#who', 'profile')
+            page.run('return import("/ui/dom.js").then(dom => dom.goTo("/ui/variables/var/app/db"))')
+            page.click('button', 'Edit')
+            page.type('textarea', 'typed')
+            with second_tab(page):
+                first.close()
+        with served(page, home, 'admin', *port) as link:
+            page.click('button', 'Save')
+            page.see('What you typed is still there')
+            with second_tab(page):
+                page.open(link)
+                page.element('#who', 'profile')
+            page.until('return !document.querySelector("dialog")')
+            page.click('button', 'Save')
+            page.see('holdfast var get app/db')
+        assert holdfast(home, 'var', 'get', '--item', 'user', 'app/db') == 'typed'
+    return [answer('/v1/', 400, 403, 500), r'net::ERR_']
+
+
 def tokens_are_not_shared(page: Browser, server: Server) -> None:
     """A tab with a real token answers no other tab."""
     server.open(page, '/ui/')
@@ -151,11 +178,13 @@ def leader_dies_during_a_save(page: Browser, _: Server) -> list[str]:
         page.element('[type=submit][aria-disabled]')
         os.kill(leader, signal.SIGKILL)
         typed = 'return document.querySelector("[aria-label=\'Value of user\']")?.value'
-        while page.until('return !document.querySelector("form") || document.querySelector("form .fault").textContent') is not True:
+        outcome = 'return !document.querySelector("form") || document.querySelector("form .fault").textContent'
+        while page.until(outcome) is not True:
             assert page.run(typed) == 'typed'
             page.click('button', 'Save')
         page.see('holdfast var get app/db')
-        assert json.loads(holdfast(home, 'var', 'get', '--json', 'app/db'))['items'] == {'user': 'typed', 'host': 'db-1'}
+        saved = json.loads(holdfast(home, 'var', 'get', '--json', 'app/db'))
+        assert saved['items'] == {'user': 'typed', 'host': 'db-1'}
     return [answer('/v1/', 409, 429, 500, 502, 503, 504), r'net::ERR_']
 
 
@@ -178,4 +207,5 @@ def sign_in_advice(page: Browser, server: Server) -> None:
     accessibility.check(page, 'sign-in')
 
 
-TESTS = [ui_serve, narrow_profile_in_two_tabs, tokens_are_not_shared, leader_dies_during_a_save, sign_in_advice]
+TESTS = [ui_serve, narrow_profile_in_two_tabs, edit_outlives_the_command, tokens_are_not_shared,
+         leader_dies_during_a_save, sign_in_advice]

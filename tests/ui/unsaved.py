@@ -10,7 +10,10 @@ TYPED = 'return document.querySelector("textarea").value'
 ASKS_ON_RELOAD = 'return !dispatchEvent(new Event("beforeunload", { cancelable: true }))'
 # Holds each write until the test calls `release`.
 HOLD = '''const real = fetch, held = new Promise(done => { window.release = done; });
-    window.fetch = async (path, options) => { if (options?.method === 'PUT') await held; return real(path, options); };'''
+    window.fetch = async (path, options) => {
+        if (options?.method === 'PUT') await held;
+        return real(path, options);
+    };'''
 
 
 def rules(capabilities: str) -> str:
@@ -132,6 +135,8 @@ def refused_after_leaving(page: Browser, server: Server) -> list[str]:
     edit(page, server, 'unsaved/left')
     page.run(HOLD)
     page.click('button', 'Save')
+    page.type(VALUE, ' too late', clear=False)
+    assert page.run(TYPED) == 'typed'
     page.click('nav a', 'Locks')
     page.element('h1', 'Locks')
     server.put('unsaved/left', {'k': '2'})

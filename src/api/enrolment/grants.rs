@@ -44,10 +44,20 @@ pub(super) fn names(grant: Option<Grant>, state: &State) -> (Vec<String>, Vec<St
     (policies, roles.iter().filter_map(|id| state.role(id)).map(|role| role.name.clone()).collect())
 }
 
+/// Maximum number of rules that are described for one policy.
+const WORDS_MAX: usize = 4;
+
 /// Describes the policies of an agent: what they allow on services and keys, and their names for the rest.
 pub(super) fn in_words<'a>(policies: impl IntoIterator<Item = &'a String>, state: &State) -> Vec<String> {
     let existing = policies.into_iter().filter_map(|name| Some((name, state.policy(name)?)));
-    existing.flat_map(|(name, policy)| policy.rules.writes_in_words().chain([format!("policy {name}")])).collect()
+    existing
+        .flat_map(|(name, policy)| {
+            let mut words: Vec<String> = policy.rules.writes_in_words().take(WORDS_MAX + 1).collect();
+            words.iter_mut().skip(WORDS_MAX).for_each(|last| "more".clone_into(last));
+            let except = if policy.rules.denies_writes() { "except what is denied by " } else { "" };
+            words.into_iter().chain([format!("{except}policy {name}")])
+        })
+        .collect()
 }
 
 /// Enrols the new key `id` as the profile of the machine whose agent has sponsored it.

@@ -1,5 +1,7 @@
 //! Serves the web UI. Its files are embedded in the binary and load nothing from other sites.
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::wire::http::{HttpReply, HttpRequest};
 
 use super::reply::refusal;
@@ -74,7 +76,9 @@ pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
     ];
     let body = match *name == "index.html" && ask.info.is_below_consul {
         true => {
-            String::from_utf8_lossy(content).replacen("<html ", &format!("<html data-api=\"{API}\" "), 1).into_bytes()
+            let datacenter = utf8_percent_encode(&ask.info.agent.datacenter, NON_ALPHANUMERIC);
+            let start = format!("<html data-api=\"{API}\" data-datacenter=\"{datacenter}\" ");
+            String::from_utf8_lossy(content).replacen("<html ", &start, 1).into_bytes()
         }
         false => content.to_vec(),
     };

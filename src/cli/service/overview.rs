@@ -87,7 +87,7 @@ fn enumerate(counts: &[(u64, &str)]) -> String {
 /// Returns a text such as `shop: 1 of 3 instances failing`.
 fn degradation(one: &ServiceSummary) -> String {
     let (count, what) = match one.states {
-        StateCounts { failing: 0, warning, .. } => (warning, "with a warning"),
+        StateCounts { failing: 0, node_down: 0, warning, .. } => (warning, "with a warning"),
         StateCounts { failing, node_down, .. } => (failing.saturating_add(node_down), "failing"),
     };
     let total = one.listed.saturating_add(one.unlisted);

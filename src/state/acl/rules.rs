@@ -132,6 +132,12 @@ impl Rules {
         })
     }
 
+    /// Whether a rule denies a service or a key.
+    pub(crate) fn denies_writes(&self) -> bool {
+        let mut rules = self.namespaces.iter().flat_map(|it| it.services.iter().chain(it.keys.iter().flatten()));
+        rules.any(|rule| rule.policy == "deny" || rule.capabilities.iter().any(|it| it == "deny"))
+    }
+
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());

@@ -1,11 +1,11 @@
 // Tokens and policies: who may call, and what may be done.
 
-import { Refused, call, get, pause, serverNow } from './api.js';
+import { Refused, call, get, isAtConsul, pause, serverNow } from './api.js';
 import { check } from './check.js';
 import { ask, command, copier, crumbs, exactly, facts, field, fill, form, goTo, h, submit, table, ticking } from './dom.js';
 import { Panel } from './panel.js';
 import { session } from './session.js';
-import { Edit } from './unsaved.js';
+import { Edit, hasUnsaved } from './unsaved.js';
 import { clock, span, time } from './words.js';
 
 export function access({ root, parts: [kind, ...rest], signal }) {
@@ -34,7 +34,11 @@ export function access({ root, parts: [kind, ...rest], signal }) {
 
 const policyLink = name => h('a', { href: `/ui/access/policy/${encodeURIComponent(name)}` }, name);
 
+/** A token of holdfast's own has a policy or a role. */
+const isConsuls = one => one.Type !== 'management' && one.Name.startsWith('Consul') && !one.Policies?.length && !one.Roles?.length;
+
 function grants(one) {
+	if (isConsuls(one)) return 'see “consul acl token read”';
 	const list = [...(one.Policies ?? []).map(policyLink), ...(one.Roles ?? []).map(role => `role ${role.Name}`)];
 	return one.Type === 'management' ? 'everything' : list.length ? list.map((each, at) => [at > 0 && ', ', each]) : 'nothing';
 }
@@ -75,6 +79,7 @@ function lists(root, signal) {
 	part(session.isManager ? 'Policies' : 'Your policies', session.isManager && h('a', { class: 'button', href: '/ui/access/new-policy' }, 'New policy'), '/v1/acl/policies',
 		['Name', 'Description'], one => [policyLink(one.Name), one.Description || '–'],
 		(a, b) => (a.Name < b.Name ? -1 : 1), items => { names = items.map(one => one.Name).sort(); });
+	if (isAtConsul) root.append(h('p', { class: 'shell' }, 'Consul’s policies and roles are not shown here: ', command('consul acl policy list')));
 	return 'Access';
 }
 
@@ -119,7 +124,7 @@ function token(root, id, signal) {
 		title.textContent = one.Name || 'Unnamed token';
 		fill(summary, one, () => facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Created', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
 			['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', one.SecretID === session.standIn ? 'stays in the profile' : ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]));
-		fill(checks, one.ModifyIndex, () => check(one.SecretID, signal));
+		fill(checks, one.ModifyIndex, () => !isConsuls(one) && check(one.SecretID, signal));
 		fill(actions, one.Name, () => session.isManager
 			&& h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …'));
 	}, { rest: 5000 });
@@ -153,7 +158,7 @@ function policy(root, old, signal) {
 	root.append(session.isManager ? box : panel.govern(box), panel.el);
 	panel.watch(`/v1/acl/policy/${encodeURIComponent(old)}`, one => {
 		// An edit is never replaced, but it is told of the other version.
-		if (box.tell && session.isManager) box.tell(one);
+		if (box.tell && (session.isManager || hasUnsaved())) box.tell(one);
 		else if (!one) return 'There is no policy of this name.';
 		else if (one.ModifyIndex !== box.shownIndex) policyEditor(box, one);
 		return '';

@@ -3,6 +3,16 @@
 import { withBlanks } from './blanks.js';
 import { form, h, rowHead, submit } from './dom.js';
 
+const isLong = value => value.length > 500 || value.split('\n', 13).length > 12;
+
+/** Says where two long values begin to differ. */
+function difference(a = '', b = '') {
+	if (!isLong(a) || !isLong(b)) return null;
+	const [ours, theirs] = [a, b].map(value => value.split('\n'));
+	const at = ours.findIndex((line, nth) => line !== theirs[nth]);
+	return h('small', { class: 'quiet' }, `The first difference is in line ${(at < 0 ? ours.length : at) + 1}.`);
+}
+
 /**
  * `base` is what both versions began with: what only one side has changed is chosen already. Without it, the user meant to
  * create the variable, and what the server has is chosen. `theirs` is the variable on the server, null when it was removed:
@@ -14,7 +24,7 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 	const names = [...new Set([...Object.keys(mine), ...Object.keys(there)])].sort();
 	const picks = new Map();
 
-	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', null, withBlanks(value)));
+	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', { tabindex: isLong(value) && 0 }, withBlanks(value)));
 
 	function side(name, items, who, checked) {
 		const radio = h('input', { type: 'radio', name, checked, 'aria-label': `${name}: ${who}` });
@@ -25,7 +35,7 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 	const body = names.map(name => {
 		if (mine[name] === there[name]) return h('tr', { class: 'quiet' }, rowHead(withBlanks(name)), h('td', { colspan: 2 }, version(mine[name])));
 		const isTheirs = base ? mine[name] === before[name] : name in there;
-		return h('tr', null, rowHead(withBlanks(name), !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed')),
+		return h('tr', null, rowHead(withBlanks(name), !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed'), difference(mine[name], there[name])),
 			side(name, mine, 'yours', !isTheirs), side(name, there, 'on the server', isTheirs));
 	});
 

@@ -45,16 +45,13 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 		if (!Object.keys(items).length) throw new Error('A variable needs at least one item.');
 		const at = pathNow();
 		const write = writerOf(at);
-		await edit.save(async () => {
-			let found = await write(base?.ModifyIndex ?? 0, items);
-			// A lock that came and went has changed only the index.
-			if (base && found?.theirs && sameItems(found.theirs.Items, base.Items)) found = await write(found.theirs.ModifyIndex, items);
-			// An earlier save may have succeeded although its answer was lost.
-			return found && sameItems(found.theirs?.Items, items) ? null : found;
+		await edit.saveOver({
+			write: index => write(index, items), base, isBase: theirs => sameItems(theirs.Items, base.Items), isMine: theirs => sameItems(theirs.Items, items),
 		}, found => {
 			if (!found) return close(old ? leave : () => goTo(`/ui/variables/var/${at}`, true));
 			const { theirs } = found;
-			box.replaceChildren(conflict({ path: at, base: base?.Items, mine: items, theirs, save: chosen => save(chosen, theirs), back: () => box.replaceChildren(el) }));
+			// What the user took from a version that has been deleted since is not the user's.
+			box.replaceChildren(conflict({ path: at, base: base?.Items, mine: theirs ? items : read(), theirs, save: chosen => save(chosen, theirs), back: () => box.replaceChildren(el) }));
 			box.querySelector('h1').focus();
 		});
 	}

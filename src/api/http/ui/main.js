@@ -65,7 +65,7 @@ function show(isFirst) {
 	// A question that the last view asked must not be answered in another namespace.
 	document.querySelector('dialog:not(:has(.typed))')?.close();
 	leaveEdits();
-	const translated = fromConsul(location.pathname);
+	const { address: translated, refusal } = fromConsul(location);
 	if (translated) history.replaceState(null, '', translated);
 	enterNamespace();
 	shownAddress = addressNow();
@@ -80,7 +80,8 @@ function show(isFirst) {
 	main.replaceChildren(root);
 	const isSame = place === name;
 	place = name;
-	const view = session.isBlind && name !== 'access' ? signedOut : VIEWS[at][2];
+	const view = refusal ? refused(404, refusal, 'Not found')
+		: session.isBlind && name !== 'access' ? refused(403, 'The servers require a token.', 'Sign in') : VIEWS[at][2];
 	const title = view({ root, parts: parts.filter(Boolean), query: new URLSearchParams(location.search), signal: shown.signal });
 	document.title = `${title} · holdfast`;
 	if (isFirst) return;
@@ -90,12 +91,12 @@ function show(isFirst) {
 }
 
 /** In place of any view that would only be refused. */
-function signedOut({ root, signal }) {
+const refused = (status, message, title) => ({ root, signal }) => {
 	const panel = new Panel({ signal });
 	root.append(h('h1', null, 'holdfast'), panel.el);
-	panel.failed({ status: 403, message: 'The servers require a token.' });
-	return 'Sign in';
-}
+	panel.failed({ status, message });
+	return title;
+};
 
 document.addEventListener('click', event => {
 	const a = event.target.closest?.('a[href^="/ui/"]');
@@ -156,7 +157,10 @@ function identify() {
 	}, enter);
 }
 document.addEventListener('signedin', identify);
-document.addEventListener('expired', () => signIn('Your token has expired or was deleted. What you typed is still there: sign in, and save it again.'));
+document.addEventListener('expired', () => {
+	signIn('Your token has expired or was deleted. What you typed is still there: sign in, and save it again.');
+	joinTabs();
+});
 // A relay without servers holds every request for seconds.
 if (link.status === 'unavailable') enter({ message: link.fault });
 identify();

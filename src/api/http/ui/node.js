@@ -4,6 +4,7 @@ import { call, get, link, pause, serverNow, whileShown } from './api.js';
 import { ask, command, copier, crumbs, facts, field, fill, goTo, h, ticking } from './dom.js';
 import { isDrained, stateOf } from './nodes.js';
 import { Panel, stateMark } from './panel.js';
+import { caller } from './rights.js';
 import { isNomad, nodeHealth, nodeServices } from './services/instances.js';
 import { watchSilence } from './silence.js';
 import { clock, duration, sorted, span, time } from './words.js';
@@ -78,7 +79,7 @@ export function node({ root, parts: [id], signal }) {
 		if (!known.node || known.silent === undefined) return;
 		const silent = known.node.Status === 'ready' ? known.silent : null;
 		const one = { ...known.node, Silence: silent?.Silence, SilentSince: silent?.Since };
-		heard.on ||= whileShown(signal, async turn => {
+		heard.on ||= caller.isConsul || whileShown(signal, async turn => {
 			// Only the leader hears the nodes.
 			if (link.fault) heard.textContent = 'unknown';
 			const { LastHeartbeat: at } = await get(`/v1/holdfast/heartbeat/${key}`, { signal: turn });
@@ -125,9 +126,9 @@ function summaryOf(one, heard) {
 	const state = { silent: 'Silent', stopped: 'Stopped' }[one.Silence] ?? (one.Status === 'ready' ? 'Up' : 'Down');
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
-		isAgentless(one) ? ['Agent', 'none'] : ['Last heartbeat', heard],
-		[`${state} since`, since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
-		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
+		!caller.isConsul && (isAgentless(one) ? ['Agent', 'none'] : ['Last heartbeat', heard]),
+		(since || !caller.isConsul) && [`${state} since`, since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
+		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr?.replace(/:0$/, '') || '–'],
 		['Class', one.NodeClass || '–'],
 		['Pool', one.NodePool || '–'],
 		['Datacenter', one.Datacenter],
@@ -139,6 +140,7 @@ function summaryOf(one, heard) {
 }
 
 function detailsOf(one) {
+	if (caller.isConsul) return h('section', null, h('h2', null, 'Metadata'), pairs(one.Meta), h('p', { class: 'shell' }, 'A token of Consul’s is not shown a node’s attributes and events.'));
 	const events = [...one.Events ?? []].reverse();
 	return [
 		h('div', { class: 'columns' },

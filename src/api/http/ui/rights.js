@@ -54,6 +54,8 @@ export function refusal(method, path, hasToken) {
 	const more = /^\/v1\/node\/[^/]+\/(purge|drain|eligibility)/.test(path) ? ' For a node without an agent, the token must also be allowed to publish the services.' : '';
 	const [, name] = path.match(/^\/v1\/(?:holdfast\/(?:lock|history)|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
-	if (caller.isConsul) return `The server refused this. ${rule ? `Your token lacks Consul’s rule ${rule}.` : `No rule of Consul grants it: it needs a token of holdfast with the permission ${right ?? 'for it'}.`}`;
+	const key = new URLSearchParams(path.split('?')[1]).get('key');
+	if (caller.isConsul && rule) return `The server refused this. Your token lacks Consul’s rule ${key ? rule.replace('"…"', () => JSON.stringify(key)) : rule}.`;
+	if (caller.isConsul) return `The server refused this. On this page it needs a token of holdfast with the permission ${right ?? 'for it'}.`;
 	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.${more}`;
 }

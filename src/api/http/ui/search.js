@@ -42,7 +42,8 @@ export function withSearch(href) {
  * @param {Source<Row>} source
  * @param {string} wanted
  * @param {AbortSignal} signal
- * @returns {Promise<{ rows: Row[], hasMore: boolean, isStale: boolean }>}
+ * @returns {Promise<{ rows: Row[], hasMore: boolean, isStale: boolean, untilChanged: () => Promise<void> }>} The last waits
+ *   for a change of the list, since a search costs the servers a pass over all of it.
  */
 export async function findRows({ path, field, nameOf }, wanted, signal) {
 	const literal = wanted.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&');
@@ -66,7 +67,13 @@ export async function findRows({ path, field, nameOf }, wanted, signal) {
 	/** @param {Row} row */
 	const rank = row => (nameOf(row).toLowerCase() === lower ? 0 : nameOf(row).toLowerCase().endsWith(`/${lower}`) ? 1 : 2);
 	if (wanted) rows.sort((a, b) => rank(a) - rank(b));
-	return { rows: rows.slice(0, ROWS_MAX), hasMore, isStale: reply.isStale };
+	async function untilChanged() {
+		const probe = new URL(path, location.href);
+		probe.searchParams.delete('newest');
+		probe.searchParams.set('per_page', '1');
+		do await pause(POLL_MS, signal); while (!reply.isStale && (await read(probe.pathname + probe.search, { signal })).index === reply.index);
+	}
+	return { rows: rows.slice(0, ROWS_MAX), hasMore, isStale: reply.isStale, untilChanged };
 }
 
 /** The last result, which the next view shows at once, so that the list does not move when one of its links is clicked. */
@@ -111,10 +118,10 @@ export function nameSearch(source, whole, signal) {
 			draw();
 		}
 		panel.run(async turn => {
-			const { rows, hasMore, isStale } = await findRows(source, wanted, turn);
+			const { rows, hasMore, isStale, untilChanged } = await findRows(source, wanted, turn);
 			last = { key, names: rows.map(source.nameOf), hasMore };
 			panel.loaded({ isStale });
-			await pause(POLL_MS, turn);
+			await untilChanged();
 		});
 		return panel.el;
 	}

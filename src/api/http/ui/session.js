@@ -27,6 +27,7 @@ export async function start() {
 		try {
 			const { data: own, hasStandIn } = await call('GET', '/v1/acl/token/self?stale');
 			session.standIn = hasStandIn ? own.SecretID : '';
+			lend(session.standIn);
 			session.name = own.Name || own.AccessorID.slice(0, 8);
 			session.accessor = own.AccessorID;
 			session.isManager = own.Type === 'management';
@@ -55,6 +56,7 @@ export async function start() {
 function forget() {
 	setToken('');
 	Object.assign(session, { name: '', standIn: '' });
+	lend('');
 }
 
 /** The page begins anew, so that nothing of one token is shown to the next. Only typed text keeps it from that. */
@@ -63,12 +65,12 @@ function signedIn() {
 	else location.reload();
 }
 
-lend(() => session.standIn);
-
-/** Under `holdfast ui --serve`, signs this tab in if another one is. */
+/** Under `holdfast ui --serve`, signs this tab in as soon as another one is, if it has no token or a stand-in that has ended. */
 export const joinTabs = () => borrow(standIn => {
-	if (hasToken()) return;
+	if (hasToken() && (!session.standIn || session.standIn === standIn)) return;
 	setToken(standIn);
+	session.standIn = standIn;
+	document.querySelector('dialog:has(.sources)')?.close();
 	signedIn();
 });
 
@@ -96,6 +98,7 @@ export async function exchange() {
 export async function signIn(text = 'The token is kept for this tab only. Closing the tab forgets it.') {
 	const secret = h('input', { type: 'password', required: true, autofocus: true });
 	const sources = h('div', { class: 'sources' },
+		isAtConsul && h('p', null, 'A token of Consul’s works here. The page needs one even where Consul’s API does not.'),
 		h('p', null, 'On a machine with a profile, this command opens the page and signs you in: ', command('holdfast ui --serve')),
 		h('p', null, 'Otherwise ask an administrator for a token, which is the Secret that ', h('code', null, 'holdfast acl token create'),
 			' prints. A cluster without profiles gets its first token from ', h('code', null, 'holdfast acl bootstrap'), '.'));

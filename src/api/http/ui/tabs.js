@@ -7,24 +7,31 @@ import { call } from './api.js';
 const SIGNED_OUT = 'holdfast-signed-out';
 const channel = new BroadcastChannel('holdfast-stand-in');
 
+/** The stand-in that this tab has, or ''. */
+let own = '';
+
+const offer = () => own && channel.postMessage({ standIn: own });
+channel.addEventListener('message', ({ data }) => data.isWanted && offer());
+
 /**
- * Answers the tabs that ask, for as long as this page is open.
- * @param {() => string} standIn Returns '' unless the proxy has marked a secret as the stand-in.
+ * Offers a secret that the proxy has marked as its stand-in, now and to each tab that asks.
+ * @param {string} standIn Empty for none.
  */
 export function lend(standIn) {
-	channel.addEventListener('message', ({ data }) => { if (data.isWanted && standIn()) channel.postMessage({ standIn: standIn() }); });
+	own = standIn;
+	offer();
 }
 
 /**
- * Asks the other tabs, unless the user has signed this one out.
+ * Asks the other tabs, and goes on listening, unless the user has signed this one out.
  * @param {(standIn: string) => void} take Gets each offer that the proxy accepts. A tab may have outlived its proxy.
  */
 export function borrow(take) {
 	if (sessionStorage.getItem(SIGNED_OUT)) return;
-	channel.addEventListener('message', async ({ data: { standIn } }) => {
+	channel.onmessage = async ({ data: { standIn } }) => {
 		const reply = standIn && await call('GET', '/v1/acl/token/self?stale', { secret: standIn, accept: [403] }).catch(() => null);
 		if (reply?.hasStandIn) take(standIn);
-	});
+	};
 	channel.postMessage({ isWanted: true });
 }
 

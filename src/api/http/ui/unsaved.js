@@ -15,7 +15,9 @@ export class Edit {
 	/** Whether the editor is no longer shown. */
 	isLeft = false;
 	isSaving = false;
+	/** @type {HTMLElement} */
 	#el;
+	/** @type {() => string} */
 	#name;
 	#saved = '';
 
@@ -25,6 +27,8 @@ export class Edit {
 	 */
 	constructor(el, name) {
 		[this.#el, this.#name] = [el, name];
+		// Text that is typed during a save would be in neither the request nor the editor, which closes afterwards.
+		el.addEventListener('beforeinput', event => { if (this.isSaving) event.preventDefault(); });
 		leaveEdits();
 		open.add(this);
 		this.markSaved();
@@ -71,6 +75,23 @@ export class Edit {
 		}
 		if (!this.isLeft) return then(conflict);
 		return conflict ? this.#giveBack('The server has another version of it.') : this.end();
+	}
+
+	/**
+	 * Like `save`, for a write by check-and-set, which resolves to the version on the server unless it has saved `mine`.
+	 * @template {{ ModifyIndex: number }} V
+	 * @param {{ write: (index: number) => Promise<{ theirs: V | null } | null>, base: V | null | undefined,
+	 *   isBase: (theirs: V) => boolean, isMine: (theirs: V) => boolean }} order
+	 * @param {(conflict: { theirs: V | null } | null) => unknown} then
+	 */
+	saveOver({ write, base, isBase, isMine }, then) {
+		return this.save(async () => {
+			let found = await write(base?.ModifyIndex ?? 0);
+			// A lock that came and went has changed only the index.
+			if (base && found?.theirs && isBase(found.theirs)) found = await write(found.theirs.ModifyIndex);
+			// An earlier save may have succeeded although its answer was lost.
+			return found?.theirs && isMine(found.theirs) ? null : found;
+		}, then);
 	}
 
 	/** @param {string} reason */

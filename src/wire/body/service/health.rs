@@ -62,8 +62,8 @@ impl ServiceHealth {
         if listed == 0 {
             *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
             name(&mut self.without_healthy, service, StateCounts::has_failure);
-        } else if failing > 0 || warning > 0 {
-            name(&mut self.degraded, service, |states| states.failing > 0);
+        } else if states.has_failure() || warning > 0 {
+            name(&mut self.degraded, service, StateCounts::has_failure);
         }
     }
 }

@@ -5,7 +5,7 @@ import { blankNote } from '../blanks.js';
 import { conflict } from '../conflict.js';
 import { ask, exactly, field, form, h, submit } from '../dom.js';
 import { Edit } from '../unsaved.js';
-import { unreadable } from '../write.js';
+import { refuseConflict, unreadable } from '../write.js';
 import { bytesOf, decode, encode, hasUniformLines } from './value.js';
 
 /**
@@ -34,11 +34,9 @@ async function apply(key, index, version) {
  */
 export const removeKey = entry => ask({
 	title: `Delete ${entry.Key}?`, danger: true, action: 'Delete',
-	text: 'Its value is deleted permanently. If somebody has changed it since you read it, it stays.',
+	text: `Its value is deleted permanently${entry.Key.endsWith('/') ? ', but the keys below it stay' : ''}. If somebody has changed it since you read it, it stays.`,
 	body: entry.Session && h('p', { class: 'hint' }, 'A session holds this key. It loses the lock, and another can take it at once.'),
-	async send() {
-		if (!await apply(entry.Key, entry.ModifyIndex)) throw new Error('It was changed meanwhile. Look at it again first.');
-	},
+	send: async () => refuseConflict(await apply(entry.Key, entry.ModifyIndex) ? null : entry),
 });
 
 /**
@@ -115,18 +113,20 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 	async function save(mine, base) {
 		const key = old?.Key ?? name.value;
 		if (!old && key.startsWith('/')) throw new Error('A key must not start with a slash, which Consul’s clients remove.');
-		/** @type {(index: number) => Promise<{ theirs: Entry | undefined } | null>} */
-		const write = async index => (await apply(key, index, mine) ? null
-			: { theirs: (await get(keyPath({ key })).catch(error => { throw unreadable(key, index, error); }))[0] });
-		await edit.save(async () => {
-			let found = await write(base?.ModifyIndex ?? 0);
-			// A session that has let go of the key has changed only the index.
-			if (found?.theirs && !found.theirs.Session && isSame(found.theirs, base)) found = await write(found.theirs.ModifyIndex);
-			if (found && !found.theirs && !base) throw unreadable(key, 0, { status: 403, message: '' });
-			// An earlier save may have succeeded although its answer was lost.
-			return isSame(found?.theirs, mine) ? null : found;
-		}, found => (found ? compare(key, mine, base, found.theirs) : close(key)));
+		/** @param {number} index */
+		async function write(index) {
+			if (await apply(key, index, mine)) return null;
+			/** @type {Entry[]} */
+			const [theirs] = await get(keyPath({ key })).catch(error => { throw unreadable(key, index, error); });
+			// The servers say of a key that may not be read that there is none.
+			if (!theirs && !index) throw unreadable(key, 0, { status: 403, message: '' });
+			return { theirs: theirs ?? null };
+		}
+		await edit.saveOver({ write, base, isBase: theirs => !theirs.Session && isSame(theirs, base), isMine: theirs => isSame(theirs, mine) },
+			found => (found ? compare(key, found.theirs ? mine : typed(), base, found.theirs ?? undefined) : close(key)));
 	}
+
+	const typed = () => ({ Value: value.read(), Flags: flags.value });
 
 	/** @param {string} [saved] */
 	function close(saved) {
@@ -158,7 +158,7 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 		box.querySelector('h1')?.focus();
 	}
 
-	const el = form(() => save({ Value: value.read(), Flags: flags.value }, old),
+	const el = form(() => save(typed(), old),
 		lockHint(old), !old && [field('Key', name), blankNote({ key: name })], value.parts, field('Flags', flags),
 		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: () => close() }, 'Cancel')));
 	// Above the buttons, the notice would move them during a click.

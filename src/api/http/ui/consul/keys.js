@@ -16,6 +16,8 @@ import { decode } from './value.js';
  */
 
 const PAGE = 200;
+/** The page of names that was shown last, which Back shows at once and so at the same position. */
+let last = { query: '', names: /** @type {string[]} */ ([]), next: '' };
 
 /**
  * Returns an address of this view. A key is in the query, since a browser would remove its dots from a path.
@@ -70,7 +72,15 @@ export function keyList(prefix, from, signal) {
 	}
 
 	const query = new URLSearchParams({ prefix, separator: '/', per_page: String(PAGE), next_token: from });
-	panel.watch(`/v1/holdfast/consul/keys?${query}`, (data, token) => { [names, next] = [data, token]; }, { rest: 500 });
+	if (last.query === String(query)) {
+		({ names, next } = last);
+		panel.keep();
+		draw();
+	}
+	panel.watch(`/v1/holdfast/consul/keys?${query}`, (data, token) => {
+		[names, next] = [data, token];
+		last = { query: String(query), names, next };
+	}, { rest: 500 });
 	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'Keys'), prefix && trail(prefix),
 		h('div', { class: 'row' }, found.field, h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'))), found.el, panel.el);
 }

@@ -55,6 +55,7 @@ export function listing({ title, path, parameter, heads, cells, words, order, re
 		&& h('button', { 'aria-label': `Revoke ${revocable(row)}`, onclick: async () => { if (await revoke(row)) panel.restart(); } }, 'Revoke …')];
 
 	function draw() {
+		/** @type {typeof all} */
 		const found = matching(all, search.value);
 		from = Math.max(0, Math.min(from, Math.floor((found.length - 1) / PAGE) * PAGE));
 		const to = Math.min(found.length, from + PAGE);

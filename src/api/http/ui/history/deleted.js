@@ -1,6 +1,6 @@
 // The deleted variables of which versions are kept.
 
-import { get, pause } from '../api.js';
+import { get } from '../api.js';
 import { crumbs, h, table } from '../dom.js';
 import { Panel } from '../panel.js';
 import { findRows, searchField } from '../search.js';
@@ -9,8 +9,6 @@ import { clock, time } from '../words.js';
 import { historyPath, restore } from './restore.js';
 
 /** @typedef {{ Path: string, Time: number, Author: string }} Deleted */
-
-const POLL_MS = 5000;
 
 /**
  * @param {Element} section
@@ -52,9 +50,9 @@ export function deleted(section, signal) {
 	/** @type {import('../search.js').Source<Deleted>} */
 	const source = { path: spaced('/v1/holdfast/history?newest'), field: 'Path', nameOf: one => one.Path };
 	panel.run(async turn => {
-		const { rows, hasMore, isStale } = await findRows(source, field.value.trim(), turn);
+		const { rows, hasMore, isStale, untilChanged } = await findRows(source, field.value.trim(), turn);
 		all = rows;
 		panel.loaded({ isStale, gaps: hasMore ? [`Only ${rows.length} are shown. The search finds the others.`] : [] });
-		await pause(POLL_MS, turn);
+		await untilChanged();
 	});
 }

@@ -78,7 +78,7 @@ function searchable({ root, query, signal }, list, { noun, placeholder, empty, t
 	}
 
 	// A token of Consul cannot list the namespaces, but reads only in the one of Consul's catalog.
-	const scoped = (/** @type {string} */ path) => (caller.isConsul ? `${path}${path.includes('?') ? '&' : '?'}namespace=*` : spaced(path));
+	const scoped = (/** @type {string} */ path) => (caller.isConsul || query.has('any') ? `${path}${path.includes('?') ? '&' : '?'}namespace=*` : spaced(path));
 	return (/** @type {string} */ path, /** @type {(data: any) => T[]} */ rowsOf) => panel.watch(scoped(path), data => {
 		all = rowsOf(data).map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() }));
 	}, { rest: 500 });
@@ -91,10 +91,10 @@ function allServices(view) {
 	function cells(one) {
 		const { warning, failing, planned } = groupsOf(one);
 		const numbers = [one.Listed, warning, failing, planned].map(number => (one.Listed === undefined ? '–' : count(number)));
-		return [serviceLink(one), one.Listed === undefined ? 'unknown' : stateMark(...healthOf(one)), ...numbers, tagList(one.Tags)];
+		return [[serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)], one.Listed === undefined ? 'unknown' : stateMark(...healthOf(one)), ...numbers, tagList(one.Tags)];
 	}
 	/** @param {Service} one */
-	const keyOf = one => one.ServiceName;
+	const keyOf = one => `${one.Namespace}/${one.ServiceName}`;
 	/** @param {Service[]} rows */
 	const show = rows => list.show(rows, keyOf, cells, undefined);
 	view.root.append(h('h1', null, 'Services'));

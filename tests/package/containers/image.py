@@ -6,7 +6,21 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from rig import IMAGE, SUBNET, api, attempt, cleaned_up, eventually, expect, has_leader, podman, request, same, step, stop
+from rig import (
+    IMAGE,
+    SUBNET,
+    api,
+    attempt,
+    cleaned_up,
+    eventually,
+    expect,
+    has_leader,
+    podman,
+    request,
+    same,
+    step,
+    stop,
+)
 
 HOST = f"{SUBNET}.5"
 ALERTS = Path(__file__).resolve().parents[3] / "packaging/prometheus/alerts.yml"
@@ -45,7 +59,8 @@ def default_command(_: Path) -> None:
     same("100:1000", shell("echo $(id -u consul):$(id -g consul)"))
     reaps_orphans()
     shell("test ! -e /etc/machine-id; wget -qO- http://localhost:8500/v1/status/leader")
-    shell("curl -fsS 'http://[::1]:8500/v1/status/leader'; nslookup consul.service.consul '[::1]:8600' | grep 127.0.0.1")
+    shell("curl -fsS 'http://[::1]:8500/v1/status/leader'")
+    shell("nslookup consul.service.consul '[::1]:8600' | grep 127.0.0.1")
     shell("holdfast status; holdfast server health")
     # A profile wins over the container's agent.
     shell("! HOLDFAST_PROFILE=/absent holdfast status")
@@ -111,7 +126,8 @@ def variables(_: Path) -> None:
 
 def interfaces(_: Path) -> None:
     """The address of another interface comes first, whose name only begins like the wanted one."""
-    links = "for n in 1.100:1 1:2; do ip link add eth${n%:*} type veth && ip address add 10.9.${n#*:}.1/24 dev eth${n%:*}; done"
+    add = "ip link add eth${n%:*} type veth && ip address add 10.9.${n#*:}.1/24 dev eth${n%:*}"
+    links = f"for n in 1.100:1 1:2; do {add}; done"
     names = ["--env=CONSUL_BIND_INTERFACE=eth1", "--env=CONSUL_CLIENT_INTERFACE=lo", "--cap-add=NET_ADMIN"]
     script = f"{links}; ip link set eth1 up; exec docker-entrypoint.sh agent -server -bootstrap"
     podman("run", "--detach", "--name=one", "--network=none", *names, "--entrypoint=sh", IMAGE, "-ec", script)
@@ -120,7 +136,8 @@ def interfaces(_: Path) -> None:
 
 def config_map(folder: Path) -> None:
     """The kubelet gives a ConfigMap this mode. Its check calls the programs that Consul's image has."""
-    script = "ip address && ping -c 1 127.0.0.1 && nc 127.0.0.1 8500 </dev/null && nslookup consul.service.consul 127.0.0.1:8600"
+    script = "ip address && ping -c 1 127.0.0.1 && nc 127.0.0.1 8500 </dev/null"
+    script += " && nslookup consul.service.consul 127.0.0.1:8600"
     check = {"id": "tools", "name": "tools", "args": ["sh", "-c", script], "interval": "1s"}
     (folder / "check.json").write_text(json.dumps({"enable_local_script_checks": True, "check": check}))
     folder.chmod(0o2777)
@@ -145,7 +162,8 @@ def firing_alerts(folder: Path) -> set[str]:
             series.append({"series": f'{name}{{job="holdfast",instance="one",{labels}}}', "values": f"{value}+0x120"})
     # The tool lists what it has got instead of the expected nothing.
     query = {"expr": 'ALERTS{alertstate="firing"}', "eval_time": "2h", "exp_samples": []}
-    test = {"rule_files": [str(ALERTS)], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [query]}]}
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [query]}
+    test = {"rule_files": [str(ALERTS)], "tests": [case]}
     (folder / "test.json").write_text(json.dumps(test))
     done = attempt("promtool", "test", "rules", str(folder / "test.json"))
     found = set(re.findall(r'alertname="(\w+)"', (done.stdout + done.stderr).decode()))

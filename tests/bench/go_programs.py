@@ -8,7 +8,7 @@ import rig
 
 def build(stack: ExitStack, name: str) -> Path:
     program = rig.new_folder(stack) / name
-    rig.run("go", "build", "-o", program, Path(__file__).with_name(f"{name}.go"))
+    rig.run("go", "build", "-o", program, rig.ROOT / f"tests/bench/go/{name}.go")
     return program
 
 

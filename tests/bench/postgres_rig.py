@@ -1,4 +1,4 @@
-"""PostgreSQL instances, and the servers that use them, for the benchmarks postgres and postgres_operations.
+"""PostgreSQL instances, and the servers that use them, for the benchmarks postgres, memory and unlisting.
 
 PG names the folder of PostgreSQL's programs; the default is Debian's newest.
 """

@@ -11,9 +11,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import postgres_rig
 import rig
 from network import HUB, Lan
+from rigs import postgres_rig
 
 # Each simulated agent has four connections, and a process may be limited to 20,000 files.
 AGENTS_PER_PROCESS = 4000
@@ -174,7 +174,7 @@ class HoldfastSite(Site):
             settings = {"servers": self.addresses, "certificates": str(self.certificates), "first": first}
             settings |= {"count": end - first, "dials_per_second": dials_per_second / processes}
             simulator = Agent(self.lan, f"simulator{nth}")
-            simulator.command = [sys.executable, Path(__file__).with_name("simulated_agents.py"), json.dumps(settings)]
+            simulator.command = [sys.executable, rig.ROOT / "tests/bench/simulated_agents.py", json.dumps(settings)]
             simulator.launch()
             self.simulators.append(simulator.await_log("^{.*\n"))
 

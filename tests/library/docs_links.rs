@@ -88,10 +88,12 @@ fn every_link_leads_to_a_file_and_a_heading() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let linked: Vec<PathBuf> = links("README.md").into_iter().map(|(file, _)| file).collect();
-    let missing: Vec<String> = files("man").into_iter().filter(|page| !linked.contains(&root().join(page))).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+fn the_index_links_to_every_page_and_the_readme_to_every_guide() {
+    for (index, end) in [("man/README.md", ""), ("README.md", ".md")] {
+        let linked: Vec<PathBuf> = links(index).into_iter().map(|(file, _)| file).collect();
+        let is_missing = |page: &String| page != index && page.ends_with(end) && !linked.contains(&root().join(page));
+        assert_eq!(files("man").into_iter().filter(is_missing).collect::<Vec<_>>(), [""; 0], "{index}");
+    }
 }
 
 /// Returns a text on one line, with each reference in the form `"Section" in page(7)`, `SECTION in page(7)` or `page(7)`.

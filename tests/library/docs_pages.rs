@@ -32,7 +32,8 @@ pub fn pages() -> BTreeMap<String, String> {
         let (name, section) = file.trim_end_matches(".md").rsplit_once('.').unwrap();
         (format!("{name}({section})"), read(&format!("man/{file}")))
     };
-    files.map(|file| page(file.unwrap().file_name().into_string().unwrap())).collect()
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name != "README.md").map(page).collect()
 }
 
 /// Returns the words of each row in a table of `tests/rights.txt`, which a unit test compares with running servers.

@@ -25,7 +25,8 @@ pages() {
         check packaging/manual "$target/man"
         for page in "$target"/man/man?/*; do check mandoc -T lint -W warning "$page"; done
     else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
-    for page in man/*.md; do
+    for page in man/*.7.md; do
+        grep -q '^```console' "$page" || continue
         grep -rqF "${page#man/}" tests/package tests/consul/move || fail "no script types the commands of $page"
     done
     if has shellcheck; then
@@ -116,5 +117,6 @@ guides() {
     script "$part_limit" tests/package/migrate
     script "$part_limit" tests/package/tour
     script "$part_limit" tests/package/recipes
+    if has go; then script "$part_limit" tests/package/examples; else skip 'missing: Go: THE EXAMPLES WERE NOT RUN'; fi
     for page in holdfast-{http.7,policy.5,filter.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
 }

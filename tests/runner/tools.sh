@@ -69,7 +69,7 @@ install_packages() {
         setpriv:util-linux fstrim:util-linux script:bsdutils zsh:zsh fish:fish faketime/libfaketimeMT.so.1:libfaketime)
     ! wants man || tools+=(mandoc:mandoc lowdown:lowdown shellcheck:shellcheck promtool:prometheus)
     ! wants smoke || tools+=(nc.openbsd:netcat-openbsd nc.traditional:netcat-traditional ncat:ncat openssl:openssl)
-    ! wants go consul || tools+=(go:golang-go)
+    ! wants go consul package || tools+=(go:golang-go)
     ! wants consul || tools+=(ip:iproute2 curl:curl)
     ! wants python patroni ui package || tools+=(python3:python3 ensurepip:python3-venv)
     ! wants patroni || tools+=(ip:iproute2)

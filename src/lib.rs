@@ -122,8 +122,8 @@
 ///
 /// # Adding to the server
 ///
-/// A method takes a declaration in `wire/methods.rs`, and a row with its handler in `api/methods.rs`. The compiler checks
-/// the rest: callers pass the declaration, and the handler takes a `Call` of it.
+/// A method takes a declaration in `wire/methods.rs`, and a row with its handler in `api/methods.rs`. Callers pass the
+/// declaration, and the handler takes a `Call` of it, so a wrong name or type fails to compile.
 ///
 /// A replicated resource takes four new files, each with a `mod` line in its parent:
 ///

@@ -341,7 +341,7 @@ impl Publisher {
             }
         }
         // The other instances may be judged differently now.
-        if self.remember(step, &answer.own_permissions) && is_of_change {
+        if self.remember(step, &answer.own_rights) && is_of_change {
             self.on_health_changed();
         }
         let has_checks = answer.stores_checks || !self.has_sent_checks;

@@ -30,7 +30,7 @@ pub(crate) enum Need {
     NodeConn,
     NodeHeard,
     /// [`Need::Parts`], and the reasons for which instances may not grow.
-    Room,
+    FreeSpace,
     Parts,
     HistorySpace,
     AllWaiters,
@@ -389,9 +389,9 @@ methods! {
         NAMESPACED;
     ServiceMaintenance Light => to_node::pass_on, "node:write" new,
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
-    ServicePublish Light vital of_node repeatable needs(Need::Room) => service::write::publish, "own secret" new,
+    ServicePublish Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish, "own secret" new,
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    ServicePublishPart Light vital of_node repeatable needs(Need::Room) => service::write::publish, "own secret" new,
+    ServicePublishPart Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish, "own secret" new,
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
     ServiceSummaries Heavy lists(cost::names_bytes) lookup => service::read::summaries, "namespace:read-job" new,
         NAMESPACED;

@@ -197,8 +197,8 @@ fn cluster(members: &[Member]) -> String {
 /// Says how full the data is, and which limit decides that.
 fn data_text(data: &DataFill) -> String {
     let percent = data.bytes.saturating_mul(100) / data.room_bytes.max(1);
-    let [used, free_space, limit] = [data.bytes, data.room_bytes, data.limit_bytes].map(size::rounded);
-    format!("{percent} % full: {used} of {free_space} (limits.memory is {limit} at {})", output::clean(&data.server))
+    let [used, capacity, limit] = [data.bytes, data.room_bytes, data.limit_bytes].map(size::rounded);
+    format!("{percent} % full: {used} of {capacity} (limits.memory is {limit} at {})", output::clean(&data.server))
 }
 
 fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {

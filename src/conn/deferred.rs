@@ -72,12 +72,12 @@ impl Deferred {
 
     /// Returns the connection whose turn it is. With `is_same`, the last one goes on if it has more.
     pub(super) fn pop(&mut self, is_same: bool) -> Option<ConnId> {
-        let (last, lane) = self.last;
-        if is_same && let Some(conn) = self.queues[lane].pop_back_if(|conn| Some(*conn) == last) {
+        let (last, queue) = self.last;
+        if is_same && let Some(conn) = self.queues[queue].pop_back_if(|conn| Some(*conn) == last) {
             return Some(conn);
         }
-        let lane = if self.queues[1 - lane].is_empty() { lane } else { 1 - lane };
-        self.last = (self.queues[lane].pop_front(), lane);
+        let queue = if self.queues[1 - queue].is_empty() { queue } else { 1 - queue };
+        self.last = (self.queues[queue].pop_front(), queue);
         self.last.0
     }
 }

@@ -40,7 +40,7 @@ pub enum Event {
     Net(NetEvent),
     /// An event inside the process with this number.
     Process(usize, ProcessEvent),
-    /// A client's lane takes its next action: client and lane.
+    /// A client's channel takes its next action: client and channel.
     Channel(usize, usize),
     /// The timer of a client's connection fires.
     ClientTimer(usize),
@@ -89,7 +89,7 @@ pub enum ProcessEvent {
     /// Proposals reach the consensus thread.
     Commands(Instant, Vec<Proposal>),
     /// Inputs reach the replica, ahead of any waiting proposal.
-    Channel(Vec<consensus::Input>),
+    Inputs(Vec<consensus::Input>),
     /// A background operation completes.
     Done(BackgroundOp),
     /// A dial reaches its deadline.
@@ -119,7 +119,7 @@ pub enum ProcessEvent {
     /// A lingering close reaches its deadline.
     Parting(LinkId, Side),
     /// The process samples its own statistics.
-    Info,
+    SampleStats,
     /// The result of an agent's output reaches the loop.
     Node(NodeInput),
     /// The process reloads the configuration of its agent.
@@ -371,7 +371,7 @@ impl SimContext {
     }
 
     /// Records a violation found during the run, independently of the checkers.
-    pub(crate) fn wrong(&mut self, text: String) {
+    pub(crate) fn violation(&mut self, text: String) {
         let text = format!("t={} {text}", self.now);
         self.note(&text);
         self.history.violations.push(text);

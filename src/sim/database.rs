@@ -131,7 +131,7 @@ impl SimContext {
         let is_lost = self.is_cut(to.host) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
         let (inputs, wait) =
             if is_lost { (vec![lost], self.options.lease.duration / 2) } else { (answers, self.way()) };
-        self.after(wait, Event::Process(to.incarnation, ProcessEvent::Channel(inputs)));
+        self.after(wait, Event::Process(to.incarnation, ProcessEvent::Inputs(inputs)));
     }
 
     /// Handles an event in the database.
@@ -313,11 +313,11 @@ impl SimContext {
             Some(there) if there == entry => return,
             Some(there) => {
                 let text = format!("entry {index} of epoch {} comes where one of {} is", entry.term, there.term);
-                return self.wrong(text);
+                return self.violation(text);
             }
             None if index != end + 1 || entry.term < term => {
                 let text = format!("entry {index} of epoch {} follows entry {end} of epoch {term}", entry.term);
-                return self.wrong(text);
+                return self.violation(text);
             }
             None => {}
         }
@@ -332,7 +332,7 @@ impl SimContext {
             if !self.rng.chance(1, 5) {
                 let wait = self.way();
                 let news = Input::Lease(LeaseInput::News { is_free });
-                self.after(wait, Event::Process(incarnation, ProcessEvent::Channel(vec![news])));
+                self.after(wait, Event::Process(incarnation, ProcessEvent::Inputs(vec![news])));
             }
         }
     }

@@ -56,7 +56,7 @@ impl World {
             left.extend(self.unsettled());
         }
         for text in left {
-            self.cx.wrong(text);
+            self.cx.violation(text);
         }
     }
 

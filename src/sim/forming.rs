@@ -232,7 +232,7 @@ impl World {
             if health.contains(&wanted) {
                 cx.inject("missing names reported");
             } else if health.contains("no_leader") || !health.starts_with("HTTP/1.1 ") {
-                cx.wrong(format!("the health of server {host} does not name server {hub}: {health}"));
+                cx.violation(format!("the health of server {host} does not name server {hub}: {health}"));
             }
         }
     }
@@ -244,16 +244,16 @@ impl World {
             return;
         }
         let Some(members) = cx.watch.leader().and_then(|leader| cx.watch.members(leader)).cloned() else {
-            return cx.wrong("the cluster has not formed, or has not returned".to_owned());
+            return cx.violation("the cluster has not formed, or has not returned".to_owned());
         };
         for host in 0..cx.hosts.len() {
             let replica = replica_id(host);
             let has_joined = members.voters.contains(&replica) || !is_at_rest && members.learners.contains(&replica);
             if !has_joined && !cx.host(host).gone {
-                cx.wrong(format!("server {host} has not joined: {members:?}"));
+                cx.violation(format!("server {host} has not joined: {members:?}"));
             }
             if cx.host(host).secret.secret.0 == KEY {
-                cx.wrong(format!("server {host} keeps the key that admits servers as the cluster's secret"));
+                cx.violation(format!("server {host} keeps the key that admits servers as the cluster's secret"));
             }
         }
     }

@@ -85,7 +85,7 @@ impl SimContext {
         if known.is_self {
             let first = *self.watch.leaders.entry(known.term.0).or_insert(host);
             if first != host && !self.has_lost_entries() {
-                self.wrong(format!("two leaders in the term {}: servers {first} and {host}", known.term));
+                self.violation(format!("two leaders in the term {}: servers {first} and {host}", known.term));
             }
         }
         self.end_reign(incarnation, if known.is_self { Some(known.term.0) } else { None });
@@ -136,7 +136,7 @@ impl SimContext {
         }
         let other = self.watch.beliefs.keys().copied().find(|other| *other != host && self.holds_lease(*other));
         if let Some(other) = other {
-            self.wrong(format!("servers {other} and {host} hold a lease at once"));
+            self.violation(format!("servers {other} and {host} hold a lease at once"));
         }
     }
 
@@ -144,14 +144,14 @@ impl SimContext {
     pub(super) fn watch_cluster(&mut self, cluster_id: &str) {
         if !cluster_id.is_empty() && self.watch.clusters.insert(cluster_id.to_owned()) && self.watch.clusters.len() > 1
         {
-            self.wrong(format!("two clusters: {:?}", self.watch.clusters));
+            self.violation(format!("two clusters: {:?}", self.watch.clusters));
         }
     }
 
     /// Records a bootstrap, and checks that all bootstraps have the same voters.
     pub(super) fn watch_bootstrap(&mut self, voters: &[ReplicaId]) {
         if self.watch.bootstraps.insert(voters.to_vec()) && self.watch.bootstraps.len() > 1 {
-            self.wrong(format!("two foundings: {:?}", self.watch.bootstraps));
+            self.violation(format!("two foundings: {:?}", self.watch.bootstraps));
         }
     }
 
@@ -166,7 +166,7 @@ impl SimContext {
             return;
         };
         if let Err(why) = self.oracle.witness(&entry) {
-            self.wrong(format!("server {host}: {why}"));
+            self.violation(format!("server {host}: {why}"));
         }
     }
 
@@ -186,7 +186,7 @@ impl SimContext {
         let digest = state.digest();
         let first = *self.watch.digests.entry(index).or_insert(digest);
         if first != digest {
-            self.wrong(format!("server {host} has another state at {index} than was seen before"));
+            self.violation(format!("server {host} has another state at {index} than was seen before"));
         }
     }
 }

@@ -75,7 +75,7 @@ impl World {
             }
             Operation::RestartOriginal(original) => {
                 if self.cx.host(copy).cluster.duplicate.is_empty() {
-                    self.cx.wrong(format!("the copy of server {original} was not refused"));
+                    self.cx.violation(format!("the copy of server {original} was not refused"));
                 }
                 self.fault_unless_quiet(original, Nemesis::Kill);
                 if self.cx.rng.chance(1, 2) {

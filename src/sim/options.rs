@@ -66,7 +66,7 @@ pub struct Options {
     pub sessions: usize,
     /// Clients that use Consul's keys and sessions.
     pub consul_clients: usize,
-    /// Lanes of one client that write Consul's keys at the same time, so that a forwarder merges their writes.
+    /// Channels of one client that write Consul's keys at the same time, so that a forwarder merges their writes.
     pub key_writers: usize,
     /// Approximate one-way latency of a link.
     pub latency: Duration,

@@ -145,7 +145,7 @@ pub(super) fn check(cx: &mut SimContext) {
             touched.names.clear();
         }
         if let Err(violation) = watchers.follow(state, touched) {
-            return cx.wrong(violation);
+            return cx.violation(violation);
         }
     }
 }

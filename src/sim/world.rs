@@ -135,7 +135,7 @@ impl World {
             self.clear_timer_cache(Some(host));
             let process = self.processes.get_mut(host).and_then(Option::as_mut);
             if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.cx)) {
-                self.cx.wrong(format!("server {host} is never at rest: time-outs without end for {machine}"));
+                self.cx.violation(format!("server {host} is never at rest: time-outs without end for {machine}"));
                 self.broken = true;
             }
         }
@@ -333,7 +333,7 @@ impl World {
     pub(super) fn hang_up(&mut self) {
         for client in &mut self.clients {
             if client.is_waiting() {
-                self.cx.wrong("a client still waits long after its patience".to_owned());
+                self.cx.violation("a client still waits long after its patience".to_owned());
             }
             client.hang_up_all(&mut self.cx);
         }
@@ -357,7 +357,7 @@ impl World {
         match (Process::start(&mut self.cx, host, incarnation), self.processes.get_mut(host)) {
             (Ok(process), Some(place)) => *place = Some(process),
             (Err(why), _) => {
-                self.cx.wrong(format!("server {host} does not start: {why}"));
+                self.cx.violation(format!("server {host} does not start: {why}"));
                 self.broken = true;
             }
             _ => {}
@@ -391,7 +391,7 @@ impl World {
             let stopping =
                 self.cx.history.incarnations.get(incarnation).is_some_and(|incarnation| incarnation.stopping.is_some());
             if status == 0 && !stopping {
-                self.cx.wrong("the server ended without being asked".to_owned());
+                self.cx.violation("the server ended without being asked".to_owned());
             }
             self.die(host);
         }
@@ -399,7 +399,7 @@ impl World {
 
     fn finish(mut self, is_at_rest: bool) -> Report {
         if self.cx.trace.steps() > self.cx.options.max_steps() {
-            self.cx.wrong("the world does not come to rest".to_owned());
+            self.cx.violation("the world does not come to rest".to_owned());
         }
         if is_at_rest && !self.broken {
             self.check_final_state();

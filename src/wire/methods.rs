@@ -384,6 +384,7 @@ mod tests {
         for method in METHODS {
             assert_eq!(find(method.name).map(|found| found.name), Some(method.name));
         }
+        assert!(STREAMING.is_sorted_by_key(|(name, _)| name));
         for name in ["", "A", "Node.Lis", "Node.Lists", "node.list", "Event.Stream", "\u{fc}"] {
             assert!(find(name).is_none(), "{name}");
         }

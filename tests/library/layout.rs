@@ -189,9 +189,10 @@ fn assert_no_cycle(folder: &str) {
 }
 
 #[test]
-fn no_folder_of_the_source_has_more_than_25_files() {
+fn no_folder_of_the_source_or_of_the_tests_has_more_than_25_files() {
     let mut files = Vec::new();
     sources(&root().join("src"), &mut files);
+    sources(&root().join("tests"), &mut files);
     let mut counts: BTreeMap<&Path, usize> = BTreeMap::new();
     for file in &files {
         *counts.entry(file.parent().expect("a folder")).or_default() += 1;

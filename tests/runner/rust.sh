@@ -77,7 +77,7 @@ optimized_simulation() {
 
 over_postgres() {
     label=postgres HOLDFAST_TEST_ENGINE=postgres program daemons --test-threads 4 variables::{recorded,history}:: \
-        calls:: acl::{tokens,consul}:: client_library::
+        {port,locks}::calls:: acl::{tokens,consul}:: client_library::
 }
 
 # shellcheck disable=SC2086

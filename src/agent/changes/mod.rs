@@ -54,7 +54,7 @@ const FEW_RECORDS: usize = 16;
 const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
 /// Time after which a call goes on without the servers' verdict if the agent remembers one, or without an address.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a read, and for one while no leader is known. A load balancer takes a slow answer for a failed instance.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 const CUT_OFF_TIMEOUT: Duration = Duration::from_millis(100);
@@ -521,13 +521,14 @@ impl Changes {
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(request))));
                         let of_read = if agent.is_cut_off { CUT_OFF_TIMEOUT } else { READ_TIMEOUT };
                         let is_read = action::READS.contains(&&*program.request.action);
-                        let timeout = if is_read || (program.is_own && agent.is_cut_off) { of_read } else { TIMEOUT };
+                        let timeout =
+                            if is_read || (program.is_own && agent.is_cut_off) { of_read } else { SERVERS_TIMEOUT };
                         let can_go_on = program.remembered_permissions(agent).is_some()
                             || (program.is_own && !program.lacks_servers);
                         call.goes_on_at = can_go_on.then_some(step.now + timeout);
                     }
                     Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
-                        call.goes_on_at = Some(step.now + TIMEOUT);
+                        call.goes_on_at = Some(step.now + SERVERS_TIMEOUT);
                     }
                     Stage::Resolving => return Err(BUSY.to_owned()),
                     _ => {}

@@ -22,19 +22,19 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// The same after a call that has brought no verdict.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The question whether a token may read a service.
+/// A token, and the service that it must be allowed to read.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Request {
+pub(super) struct AliasAccess {
     token: Token,
     service: String,
 }
 
-impl Request {
-    /// Returns the question on which an alias depends. An alias needs no permission to follow its own service.
-    fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Request> {
+impl AliasAccess {
+    /// Returns the request on which an alias depends. An alias needs no permission to follow its own service.
+    fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<AliasAccess> {
         let CheckKind::Alias { instance, token: Some(token), .. } = &alias.kind else { return None };
         let target = &checks.with_id(instance)?.definition;
-        (target.name != owner.name).then(|| Request { token: token.clone(), service: target.name.clone() })
+        (target.name != owner.name).then(|| AliasAccess { token: token.clone(), service: target.name.clone() })
     }
 
     /// Returns the arguments of Holdfast.AgentService.
@@ -45,10 +45,10 @@ impl Request {
     }
 }
 
-/// The servers' last answer to the question of one alias.
+/// The servers' last answer to the request of one alias.
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
-    pub(super) request: Request,
+    pub(super) request: AliasAccess,
     /// `None` until a server has answered, unless a verdict was saved or the stored permissions allow the alias.
     pub(super) may_read: Option<bool>,
     /// Zero until the first call has ended.
@@ -68,7 +68,7 @@ impl Checks {
             .filter(|one| one.definition.program().is_some())
             .flat_map(|one| one.checks.iter().map(move |it| (&it.definition, one)));
         let needed = all.filter_map(|(check, owner)| {
-            let request = Request::of(check, &owner.definition, self)?;
+            let request = AliasAccess::of(check, &owner.definition, self)?;
             let known = self.verdicts.values().find(|it| it.request == request).cloned();
             let may_read = saved_verdict(check, &request.service);
             Some((check.id.clone(), known.unwrap_or(Verdict { request, may_read, ask_at: Instant::ZERO })))
@@ -101,7 +101,7 @@ impl Checks {
     /// Permits the aliases that the agent's stored permissions cover, until a server has answered.
     pub(in crate::agent) fn presume_verdicts(&mut self, own: &OwnPermissions) {
         for verdict in self.verdicts.values_mut().filter(|it| it.may_read.is_none()) {
-            let Request { token, service } = &verdict.request;
+            let AliasAccess { token, service } = &verdict.request;
             let is_covered =
                 || !published_by_rules(&own.rules, &own.namespace, std::slice::from_ref(service)).is_empty();
             let may_read = !own.has_acls || (token_digest(&token.0) == own.token_digest && is_covered());
@@ -115,8 +115,8 @@ impl Checks {
         self.verdicts.values().min_by_key(|it| it.ask_at)
     }
 
-    /// Handles the servers' answer to a question. The last verdict stays while they give none.
-    pub(super) fn on_verdict(&mut self, now: Instant, request: &Request, result: Result<&[u8], &Refusal>) {
+    /// Handles the servers' answer to a request. The last verdict stays while they give none.
+    pub(super) fn on_verdict(&mut self, now: Instant, request: &AliasAccess, result: Result<&[u8], &Refusal>) {
         let may_read = match decode::<ServicePermissions>(result) {
             Ok(permissions) => Some(permissions.readable.contains(&request.service)),
             Err(error) => error.kind.rejects_token().then_some(false),

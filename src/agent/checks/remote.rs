@@ -14,7 +14,7 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::methods::{self, RpcMethod};
 
 use super::Checks;
-use super::access::Request;
+use super::access::AliasAccess;
 use super::alias::output_of;
 
 /// Pause between two rounds over all aliases.
@@ -23,10 +23,10 @@ const REPLY_LIMIT: Duration = Duration::from_secs(10);
 
 /// The subject of a call.
 #[derive(Debug)]
-enum Asked {
+enum Requested {
     /// The status that the round's last check, which has this kind, follows.
     Status(CheckKind),
-    Permission(Request),
+    Permission(AliasAccess),
 }
 
 /// The position in a round.
@@ -38,7 +38,7 @@ pub(super) struct Round {
     last: String,
     /// The time at which to ask for the next permission.
     pub(super) verdict_at: Option<Instant>,
-    in_flight: Option<Asked>,
+    in_flight: Option<Requested>,
 }
 
 impl Checks {
@@ -54,7 +54,7 @@ impl Checks {
         let call = |method, body| Action::Call { channel: Channel::Alias, method, body, limit: REPLY_LIMIT };
         if let Some(verdict) = self.oldest_verdict().filter(|it| it.ask_at == due) {
             step.actions.push(call(methods::AgentService::NAME, verdict.request.to_request(region)));
-            self.round.in_flight = Some(Asked::Permission(verdict.request.clone()));
+            self.round.in_flight = Some(Requested::Permission(verdict.request.clone()));
             return;
         }
         let all = self.aliases().map(|check| &check.definition);
@@ -69,15 +69,15 @@ impl Checks {
         let query = QueryOptions { region: region.to_owned(), auth_token, ..QueryOptions::default() };
         let view = view::ALIAS.to_owned();
         let body = CatalogRequest { view, name, instance, query, ..CatalogRequest::default() }.to_sparse();
-        self.round.in_flight = kind.map(Asked::Status);
+        self.round.in_flight = kind.map(Requested::Status);
         step.actions.push(call(methods::HoldfastCatalog::NAME, body));
     }
 
     /// Handles the servers' answer. An alias keeps its status while they give none. Returns whether to publish.
     pub(in crate::agent) fn on_alias_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) -> bool {
         let kind = match self.round.in_flight.take() {
-            Some(Asked::Status(kind)) => kind,
-            Some(Asked::Permission(request)) => {
+            Some(Requested::Status(kind)) => kind,
+            Some(Requested::Permission(request)) => {
                 self.on_verdict(step.now, &request, result);
                 return false;
             }

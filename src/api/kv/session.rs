@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
+use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, body, coded, nanos, query_meta};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::memory::ListLimit;
@@ -30,7 +30,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
 use crate::wire::entry::service::InstanceName;
 use crate::wire::json::go_duration_text;
-use crate::wire::methods::{KvSessionDestroy, KvSessionList, KvSessionNode, KvSessionRead, KvSessionRenew};
+use crate::wire::methods::{KvSessionDestroy, KvSessionList, KvSessionNode, KvSessionRead, KvSessionRenew, RpcMethod};
 
 use super::Permissions;
 
@@ -63,8 +63,12 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
 /// Consul's policies, the sessions of the node.
 ///
 /// The second name is for requests with checks.
-pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvSessionCreateRequest = arguments(request)?;
+pub(in crate::api) fn create(
+    request: &Call<'_, impl RpcMethod<Request = KvSessionCreateRequest>>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let args = request.arguments()?;
     let Permissions { access, namespace } = Permissions::of(&args.write.auth_token, state, ctx)?;
     let writes_keys = access.acl.allows_some_key(namespace, VarCapability::Write);
     access.require(writes_keys || access.acl.has_consul_rules())?;

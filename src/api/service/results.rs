@@ -137,7 +137,7 @@ impl<'a> Results<'a> {
             _ if self.only_worsens => reply.lacks_room = true,
             None => {}
             Some(permissions) => {
-                (reply.stores_checks, reply.lacks_room, reply.own_permissions) =
+                (reply.stores_checks, reply.lacks_room, reply.own_rights) =
                     (self.is_complete, !self.is_complete, permissions());
             }
         }

@@ -1,9 +1,10 @@
 //! The handler that publishes the instances of services.
 
+use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default};
+use crate::api::answer::{Call, HandlerError, HandlerResult, body, coded, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, identify_for_consul};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::auth::owner::Owner;
@@ -11,7 +12,7 @@ use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
 use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::reserve::{Claim, InstanceReserve, Part, ReservedWrite, Writer};
-use crate::api::{Ctx, RefusalScope, Request};
+use crate::api::{Ctx, RefusalScope};
 use crate::base::id::CallId;
 use crate::base::service::{PUBLISHED_INSTANCES_MAX, REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 use crate::state::State;
@@ -25,7 +26,7 @@ use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
-use crate::wire::methods::{self};
+use crate::wire::methods::{RpcMethod, ServicePublishPart};
 
 pub(crate) use super::published::instance_id;
 use super::published::{keep_last_address, own_permissions, printable_reason, publishes, spec_of, vacated};
@@ -66,7 +67,11 @@ fn covered_by_part<'a>(
 }
 
 /// Holdfast.ServicePublish and Holdfast.ServicePublishPart. An unchanged set writes nothing, and its reply has the index 0.
-pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+pub(in crate::api) fn publish<M: RpcMethod<Request = ServicePublishRequest>>(
+    request: &Call<'_, M>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
     let ServicePublishRequest {
         node_id,
         service_token,
@@ -79,15 +84,13 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         checks,
         covered,
         revision,
-    } = arguments(request)?;
+    } = request.arguments()?;
     require_tls_name(request, ctx)?;
     let node = state.node(&node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
-    let (is_part, stored_revision) = (
-        crate::api::methods::Row::of(request.method).is(methods::ServicePublishPart),
-        state.services_revision(&node.id),
-    );
+    let (is_part, stored_revision) =
+        (TypeId::of::<M>() == TypeId::of::<ServicePublishPart>(), state.services_revision(&node.id));
     let stored = match is_part {
         true => covered_by_part(&covered, node, state, ctx)?,
         false => state.instances_on(&node.id).map(Arc::as_ref).collect(),

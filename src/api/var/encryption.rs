@@ -82,7 +82,7 @@ pub struct VariableCipher {
 impl fmt::Debug for VariableCipher {
     /// Never shows a key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Sealer({} keys)", self.keys.len())
+        write!(f, "VariableCipher({} keys)", self.keys.len())
     }
 }
 
@@ -247,6 +247,6 @@ mod tests {
         assert_ne!(by_a.bytes.0[..12], one.encrypt("n", "p", 1, b"y").unwrap().bytes.0[..12]);
         let by_b = two.encrypt("n", "p", 1, b"x").unwrap();
         assert_eq!(one.open("n", "p", &by_b), Err(DecryptError::NoKey("b".to_owned())));
-        assert_eq!(format!("{two:?}"), "Sealer(2 keys)");
+        assert_eq!(format!("{two:?}"), "VariableCipher(2 keys)");
     }
 }

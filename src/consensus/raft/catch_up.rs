@@ -23,7 +23,7 @@ const UNSENT_BYTES: u64 = 2 * 1024 * 1024;
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 /// Time without progress after which nothing is kept for a follower. It covers the installation of a snapshot, during
 /// which the follower is silent.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of snapshots after which a retained log is shortened to what is still needed. raft-engine 0.4.2 copies a
 /// long log after ten compactions, so they are made rare.
 const SNAPSHOTS_PER_COMPACTION: u32 = 8;
@@ -78,7 +78,7 @@ impl RaftReplica {
             one.follows_snapshot = is_receiving || (one.follows_snapshot && !has_caught_up);
             let is_heard = progress.state == ProgressState::Replicate
                 && self.last_contact.get(id).is_some_and(|at| now.since(*at) < silence_max);
-            one.is_awaited = (one.follows_snapshot || is_heard) && now.since(one.moved_at) < TIMEOUT;
+            one.is_awaited = (one.follows_snapshot || is_heard) && now.since(one.moved_at) < CATCH_UP_TIMEOUT;
         }
         if let Some((up_to, _)) = self.catch_up.retained
             && self.awaited_positions().all(|position| position >= up_to.0)

@@ -134,7 +134,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Reads the sockets that have just become readable, in batches. The rest of a batch may wait for the next turn.
-    /// Its sockets can return only through this lane, so their bytes stay in order.
+    /// Its sockets can return only through this queue, so their bytes stay in order.
     fn read_fresh(&mut self, batch: &mut ReadBatch) {
         let mut slice = Slice::default();
         loop {
@@ -167,7 +167,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Reads up to `share` bytes and delivers them. With `may_wait`, a read that drains the socket joins the batch,
-    /// unless the socket is a peer's, whose next bytes would overtake it in their own lane.
+    /// unless the socket is a peer's, whose next bytes would overtake it in their own queue.
     fn read_socket(&mut self, conn: ConnId, share: usize, batch: &mut ReadBatch, may_wait: bool) {
         let mut left = share;
         loop {

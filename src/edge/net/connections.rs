@@ -165,7 +165,7 @@ impl Connections {
         !self.to_write.is_empty()
     }
 
-    /// Returns the next connection of a lane to read in this turn.
+    /// Returns the next connection of a queue to read in this turn.
     pub(in crate::edge) fn next_read(&mut self, queue: ReadQueue) -> Option<ConnId> {
         let conn = self.to_read.pop(queue)?;
         if let Some(socket) = self.sockets.get_mut(conn.0) {

@@ -1,6 +1,6 @@
 //! Schedules the event loop's socket reads (R8.23).
 //!
-//! The sockets of other servers have a lane of their own, which is read first. Any other socket that has just become
+//! The sockets of other servers have a queue of their own, which is read first. Any other socket that has just become
 //! readable gets a small share, which covers a heartbeat or a typical call. A socket with more data joins the backlog, of
 //! which each turn reads a few. Many large requests at once therefore cause many short turns, instead of one long turn in
 //! which the followers hear nothing from their leader.
@@ -69,12 +69,12 @@ impl ReadOrder {
         self.0.iter().all(|queue| queue.pass_left == 0)
     }
 
-    /// Whether a lane has another socket for this turn.
+    /// Whether a queue has another socket for this turn.
     pub(in crate::edge) fn has_due(&self, queue: ReadQueue) -> bool {
         self.0[queue as usize].due > 0
     }
 
-    /// Returns the next socket of a lane for this turn.
+    /// Returns the next socket of a queue for this turn.
     pub(super) fn pop(&mut self, queue: ReadQueue) -> Option<ConnId> {
         let queue = &mut self.0[queue as usize];
         queue.due = queue.due.checked_sub(1)?;

@@ -111,7 +111,7 @@ impl Process {
             Some((SERVFAIL, _)) => return cx.inject("DNS failures"),
             Some((NOERROR, instances)) if !instances.is_empty() => instances,
             Some((NXDOMAIN, instances)) if instances.is_empty() => instances,
-            _ => return cx.wrong(format!("server {} sends a wrong DNS response: {message:02x?}", self.host)),
+            _ => return cx.violation(format!("server {} sends a wrong DNS response: {message:02x?}", self.host)),
         };
         cx.inject("DNS answers");
         let answer = Answer { at: cx.now, order: cx.nonce(), instances: mutated(cx, id, instances) };

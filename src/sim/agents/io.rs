@@ -63,7 +63,7 @@ impl Process {
     /// Performs an output of the agent.
     pub(in crate::sim) fn serve_agent(&mut self, cx: &mut SimContext, output: NodeOutput) {
         let Some(address) = cx.history.machines.on_host(self.host).map(|machine| machine.address()) else {
-            return cx.wrong(format!("server {} has no agent, but asks for {output:?}", self.host));
+            return cx.violation(format!("server {} has no agent, but asks for {output:?}", self.host));
         };
         let (wait, input) = match output {
             NodeOutput::Probe { ticket, probe, timeout } => {
@@ -88,7 +88,7 @@ impl Process {
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
             }
             NodeOutput::Resolve(_) => {
-                return cx.wrong(format!("no program registers a host name, but an agent asks for {output:?}"));
+                return cx.violation(format!("no program registers a host name, but an agent asks for {output:?}"));
             }
             NodeOutput::SaveRenewals(times) => {
                 if let Some(machine) = cx.history.machines.on_host_mut(self.host) {

@@ -1,7 +1,7 @@
-//! A simulated client: one connection, redialled whenever it is lost, shared by lanes that each make one call at a
+//! A simulated client: one connection, redialled whenever it is lost, shared by channels that each make one call at a
 //! time. A client that acts as a node also answers the server's calls. Event streams are in `subscriber.rs`.
 //!
-//! The file exceeds five hundred lines because a client is one state machine whose lanes share a connection.
+//! The file exceeds five hundred lines because a client is one state machine whose channels share a connection.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::sim::network::{LinkFailure, LinkId, Party, ReadResult, Side, WriteRes
 /// Time a client waits for a reply, on top of the wait that the request asks for.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The call, event stream or restore in progress on a lane.
+/// The call, event stream or restore in progress on a channel.
 #[derive(Debug)]
 pub(in crate::sim) enum InFlight {
     Call { operation: OperationId, request: Request, stream: u32, seq: u64 },
@@ -87,7 +87,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Creates a client with a lane for each role. Each of its connections uses one of the protocols in `kinds`.
+    /// Creates a client with a channel for each role. Each of its connections uses one of the protocols in `kinds`.
     pub(crate) fn new(number: usize, kinds: &[FirstByte], roles: Vec<Role>) -> Client {
         let channels = roles.into_iter().map(|role| Channel { role, busy: None, stream: None }).collect();
         Client {
@@ -104,12 +104,12 @@ impl Client {
         }
     }
 
-    /// Returns the number of lanes.
+    /// Returns the number of channels.
     pub(crate) fn channels(&self) -> usize {
         self.channels.len()
     }
 
-    /// Queues a request on the administrator lane, for the server `at` or for any server.
+    /// Queues a request on the administrator channel, for the server `at` or for any server.
     pub(crate) fn administer(&mut self, cx: &mut SimContext, request: Request, at: Option<HostNumber>) {
         let Some(Role::Administrator(administrator)) = self.channels.first_mut().map(|channel| &mut channel.role)
         else {
@@ -128,7 +128,7 @@ impl Client {
         self.channels.iter().any(has)
     }
 
-    /// Starts the next action of an idle lane.
+    /// Starts the next action of an idle channel.
     pub(crate) fn act(&mut self, cx: &mut SimContext, channel: usize) {
         if (cx.quiet && !self.has_duties()) || self.channels.get(channel).is_none_or(|channel| channel.busy.is_some()) {
             return;
@@ -313,7 +313,7 @@ impl Client {
             TransportEvent::Over(why) => {
                 // Only our own timeouts on a silent link are not the server's fault.
                 if !why.contains("KeepaliveTimeout") && !why.contains("OpenTimeout") {
-                    cx.wrong(format!("client {}: the session ended: {why}", self.number));
+                    cx.violation(format!("client {}: the session ended: {why}", self.number));
                 }
                 self.hang_up(cx);
             }
@@ -338,7 +338,7 @@ impl Client {
         let Some(channel) = channel else {
             // A stream that was given up may still bring its answer; a plain connection has nothing else on it.
             if !connection.transport.is_mux() {
-                cx.wrong(format!("client {}: bytes that nobody asked for", self.number));
+                cx.violation(format!("client {}: bytes that nobody asked for", self.number));
                 self.hang_up(cx);
             }
             return;
@@ -399,7 +399,7 @@ impl Client {
     }
 
     pub(super) fn garbled(&mut self, cx: &mut SimContext, why: &str) {
-        cx.wrong(format!("client {}: {why}", self.number));
+        cx.violation(format!("client {}: {why}", self.number));
         self.hang_up(cx);
     }
 

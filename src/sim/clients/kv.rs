@@ -189,7 +189,7 @@ pub(crate) fn says_session_is_gone(text: &str) -> bool {
     ["Session id '", "invalid session "].iter().any(|start| without_prefixes(text).starts_with(start))
 }
 
-/// A lane's role in this workload.
+/// A channel's role in this workload.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub(crate) enum KvRole {
@@ -203,7 +203,7 @@ pub(crate) enum KvRole {
 }
 
 impl KvRole {
-    /// Returns the roles of one client's lanes.
+    /// Returns the roles of one client's channels.
     pub(crate) fn of_client(cx: &mut SimContext) -> [KvRole; 2] {
         let key = pick(cx, &["lock/a", "lock/", "data/a", "data/"]);
         [KvRole::Holder { session: None, seen: 0, acquired: None }, KvRole::Watcher { key, seen: 0 }]

@@ -31,7 +31,7 @@ fn upload(cx: &mut SimContext) -> Vec<u8> {
 }
 
 impl Client {
-    /// Starts a restore on the client's only lane.
+    /// Starts a restore on the client's only channel.
     pub(super) fn restore(&mut self, cx: &mut SimContext, channel: usize) {
         self.dial(cx);
         let (bytes, now) = (upload(cx), cx.now);

@@ -113,7 +113,7 @@ impl ServiceRequest {
     }
 }
 
-/// The workload of a lane that deals with services.
+/// The workload of a channel that deals with services.
 #[derive(Clone, Debug)]
 pub(crate) enum ServiceRole {
     /// Follows one service, or the list.

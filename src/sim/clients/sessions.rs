@@ -23,7 +23,7 @@ use crate::sim::mutants::fault::Mutant;
 
 /// Number of recent writes kept for clients that replay them.
 const SENT_KEPT: usize = 24;
-/// Interval at which a lane checks whether its session is open.
+/// Interval at which a channel checks whether its session is open.
 const LOOKS: Duration = Duration::from_millis(300);
 
 /// A write with a session ID and sequence number.
@@ -105,7 +105,7 @@ pub(crate) fn answer(request: &SessionOp, body: &[u8]) -> Result<Reply, String> 
     }
 }
 
-/// One client's session; its lanes share it.
+/// One client's session; its channels share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientSession {
     /// ID and key of the open session, if any.
@@ -169,7 +169,7 @@ impl ClientSession {
     }
 }
 
-/// A lane's role in the session workload.
+/// A channel's role in the session workload.
 #[derive(Clone, Debug)]
 pub(crate) enum SessionRole {
     /// Opens a session, keeps it alive, lets it end.

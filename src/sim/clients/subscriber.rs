@@ -52,7 +52,7 @@ impl Client {
         self.flush(cx);
     }
 
-    /// Decodes and records the messages received on a lane's event stream.
+    /// Decodes and records the messages received on a channel's event stream.
     pub(super) fn on_events(&mut self, cx: &mut SimContext, channel: usize) {
         loop {
             let (Some(connection), Some(held)) = (&mut self.connection, self.channels.get_mut(channel)) else { return };

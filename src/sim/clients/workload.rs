@@ -1,4 +1,4 @@
-//! Workloads of the simulated clients. A role chooses a lane's next action and handles its outcome.
+//! Workloads of the simulated clients. A role chooses a channel's next action and handles its outcome.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::sim::history::{NodeNumber, Outcome, Reply, Request};
 use crate::sim::memory::Hoarder;
 use crate::sim::options::{GRACE, MIN_TTL};
 
-/// The workload of a lane.
+/// The workload of a channel.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     /// Keeps one node registered and sends its heartbeats, with occasional pauses.
@@ -89,7 +89,7 @@ pub(crate) struct Administrator {
 /// Interval at which an administrator polls its queue.
 const ADMINISTRATOR_LOOKS: Duration = Duration::from_millis(100);
 
-/// The next action of a lane.
+/// The next action of a channel.
 #[derive(Clone, Debug)]
 pub(crate) enum ChannelAction {
     /// Makes a call.

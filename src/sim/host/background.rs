@@ -86,7 +86,7 @@ impl Process {
                 let kept = self.background.kept.entry(ticket).or_default();
                 kept.truncate(number as usize);
                 if kept.len() != number as usize {
-                    return cx.wrong(format!("chunk {number} of a snapshot comes after {} others", kept.len()));
+                    return cx.violation(format!("chunk {number} of a snapshot comes after {} others", kept.len()));
                 }
                 kept.push(bytes);
                 if last {

@@ -29,7 +29,7 @@ impl Channels {
     pub(super) fn send_inputs(&mut self, cx: &mut SimContext, incarnation: usize, inputs: Vec<Input>) {
         let wait = cx.a_while(cx.options.thread_delay);
         self.last_input_at = (cx.now + wait).max(self.last_input_at);
-        cx.queue.push(self.last_input_at, Event::Process(incarnation, ProcessEvent::Channel(inputs)));
+        cx.queue.push(self.last_input_at, Event::Process(incarnation, ProcessEvent::Inputs(inputs)));
     }
 
     /// Returns a function that sends proposals to the consensus thread of the process `incarnation`.

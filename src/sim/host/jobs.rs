@@ -79,7 +79,7 @@ impl Jobs {
             }
         }
         if let JobOutcome::Panicked(text) = &mut outcome {
-            cx.wrong(format!("a handler panicked: {text}"));
+            cx.violation(format!("a handler panicked: {text}"));
         }
         self.send_outcome(cx, incarnation, id, outcome);
     }

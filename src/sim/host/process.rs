@@ -160,7 +160,7 @@ impl Process {
             status: String::new(),
             outages: BTreeSet::new(),
         };
-        process.inner(cx, ProcessEvent::Info);
+        process.inner(cx, ProcessEvent::SampleStats);
         process.measure_disk(cx, true);
         process.turn_writer(cx);
         Ok(process)
@@ -412,7 +412,7 @@ impl Process {
                 self.writer.channels.on_proposals(since, proposals);
                 self.turn_writer(cx);
             }
-            ProcessEvent::Channel(inputs) => {
+            ProcessEvent::Inputs(inputs) => {
                 self.writer.channels.inputs.push_back(inputs);
                 self.turn_writer(cx);
             }
@@ -450,10 +450,10 @@ impl Process {
             ProcessEvent::ReloadAgent => self.reload_agent(cx),
             ProcessEvent::Flush => self.flush(cx),
             ProcessEvent::Parting(link, side) => self.end_linger(cx, link, side),
-            ProcessEvent::Info => {
+            ProcessEvent::SampleStats => {
                 let stats = ProcessStats { handler_queue: self.jobs.waiting(), ..ProcessStats::default() };
                 self.feed(cx, Input::Process(stats));
-                cx.after(STATS_EVERY, Event::Process(self.incarnation, ProcessEvent::Info));
+                cx.after(STATS_EVERY, Event::Process(self.incarnation, ProcessEvent::SampleStats));
             }
         }
     }
@@ -461,7 +461,7 @@ impl Process {
     fn signing_key(&mut self, cx: &mut SimContext, wanted: Option<String>, fresh: bool) {
         match cx.hosts[self.host].load_keys(&mut cx.rng, wanted, fresh) {
             Some(keys) => self.feed(cx, keys),
-            None => cx.wrong("a signing key cannot be made".to_owned()),
+            None => cx.violation("a signing key cannot be made".to_owned()),
         }
     }
 

@@ -148,7 +148,7 @@ impl Process {
     pub(super) fn on_disk_written(&self, cx: &mut SimContext) {
         let Some((used, size)) = self.disk_usage(cx) else { return };
         if used > size + PREALLOCATED_BYTES {
-            cx.wrong(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.host));
+            cx.violation(format!("server {} dies of a full disk: {used} of {size} bytes are used", self.host));
         }
         cx.after(Duration::ZERO, Event::Process(self.incarnation, ProcessEvent::MeasureDisk(false)));
     }
@@ -188,7 +188,7 @@ impl Process {
                 | Command::KvSessionsEndWithNodes { .. }
         );
         if is_expiry && cx.host(self.host).space.reported_bytes < disk.critical_bytes() {
-            cx.wrong(format!("server {} refuses renewals and proposes {:?}", self.host, proposal.command));
+            cx.violation(format!("server {} refuses renewals and proposes {:?}", self.host, proposal.command));
         }
     }
 }

@@ -420,7 +420,7 @@ impl Process {
                 && message.index > last.0
             {
                 let (host, index) = (self.host, message.index);
-                cx.wrong(format!("server {host} vouches for entry {index}, and its disk ends at entry {last}"));
+                cx.violation(format!("server {host} vouches for entry {index}, and its disk ends at entry {last}"));
             }
         }
     }

@@ -128,7 +128,7 @@ impl Network {
         self.log.iter_mut().for_each(|log| log.push(format!("t={now} {text}")));
     }
 
-    fn wrong(&mut self, text: String) {
+    fn violation(&mut self, text: String) {
         self.violation.get_or_insert(format!("t={}: {text}", self.now));
     }
 
@@ -161,9 +161,9 @@ impl Network {
         for number in 0..2 {
             let Project { written_at, outage, changed_at, .. } = self.projects[number];
             if outage.map_or(self.now.since(written_at) > FAILOVER, |since| self.now.since(since) > RECOVERY) {
-                self.wrong(format!("the writes of project {number} have stopped since t={written_at}"));
+                self.violation(format!("the writes of project {number} have stopped since t={written_at}"));
             } else if !self.is_settled(number) && self.now.since(changed_at) > RECOVERY {
-                self.wrong(format!("a server of project {number} has had no vote since t={changed_at}"));
+                self.violation(format!("a server of project {number} has had no vote since t={changed_at}"));
             }
         }
         self.after(TICK, Event::Tick);
@@ -178,7 +178,8 @@ impl Network {
     fn on_response(&mut self, container: usize, is_write: bool, response: &str) {
         let Container { project: number, ref name, is_server, .. } = self.containers[container];
         if response.contains(&format!("project{}/", 1 - number)) {
-            return self.wrong(format!("the other cluster has answered {name}, or has taken a write of its project"));
+            return self
+                .violation(format!("the other cluster has answered {name}, or has taken a write of its project"));
         }
         let project = &mut self.projects[number];
         if is_write && !is_server && response.starts_with("HTTP/1.1 200") {
@@ -191,14 +192,14 @@ impl Network {
     fn on_bootstrap(&mut self, container: usize, founders: Vec<ReplicaId>) {
         let Container { project, ref name, .. } = self.containers[container];
         if *self.projects[project].founders.get_or_insert(founders.clone()) != founders {
-            self.wrong(format!("{name} founds a second cluster"));
+            self.violation(format!("{name} founds a second cluster"));
         }
     }
 
     fn on_cluster_stored(&mut self, container: usize, cluster_id: &str) {
         let Container { project, ref name, .. } = self.containers[container];
         if !cluster_id.is_empty() && *self.owners.entry(cluster_id.to_owned()).or_insert(project) != project {
-            self.wrong(format!("{name} has joined the other cluster"));
+            self.violation(format!("{name} has joined the other cluster"));
         }
     }
 }

@@ -68,7 +68,7 @@ impl Network {
     }
 
     pub(super) fn start(&mut self, container: usize) {
-        let Some(ip) = self.free_ip() else { return self.wrong("the network is full".to_owned()) };
+        let Some(ip) = self.free_ip() else { return self.violation("the network is full".to_owned()) };
         self.containers[container].ip = Some(ip);
         let name = self.containers[container].name.clone();
         self.note(format_args!("{name} starts at {} with volume {container}", address(ip)));
@@ -76,7 +76,7 @@ impl Network {
             let settings = self.server_settings(container, ip);
             match self.recover(container, &settings) {
                 Ok(replica) => self.spawn(container, settings, Some(replica)),
-                Err(why) => return self.wrong(format!("{name} does not start: {why}")),
+                Err(why) => return self.violation(format!("{name} does not start: {why}")),
             }
         }
         let settings = self.agent_settings(container, ip);

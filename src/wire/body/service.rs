@@ -281,7 +281,7 @@ wire_structs! {
             lacks_room: bool = "HoldfastLacksRoom",
             /// The encoded `OwnPermissions` of the service token, if the servers have stored the checks or marked them as omitted.
             #[doc(hidden)]
-            own_permissions: Raw = "HoldfastOwnRights",
+            own_rights: Raw = "HoldfastOwnRights",
             /// The revision of the node's instances before the call, if the servers take Holdfast.ServicePublishPart.
             #[doc(hidden)]
             revision: Option<u64> = "HoldfastRevision",

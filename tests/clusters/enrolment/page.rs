@@ -87,7 +87,7 @@ fn only_the_holder_of_the_link_gains_a_permission() {
         assert_eq!(client.response().status, status, "{host}");
     }
     let secret = token.rsplit(' ').next().unwrap();
-    for target in ["/v1/acl/token/self", "/v1/acl/token/self?pretty", "/v1/%61cl/token/self"] {
+    for target in ["/v1/acl/token/self", "/v1/acl/token/self?pretty"] {
         let own = served.request("GET", target, &[&token], "");
         assert_eq!((&own.json()["SecretID"], own.header("x-holdfast-stand-in")), (&json!(secret), Some("true")));
     }

@@ -225,7 +225,7 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
         assert_eq!(checks[1]["Output"], output);
         assert_eq!(world.shown(), if status == Critical { "failing critical:the check fails" } else { "passing" });
         let repeated: ServicePublishResponse = world.call_bytes("Holdfast.ServicePublish", &body).body();
-        assert_eq!((repeated.meta.index, repeated.lacks_room, repeated.own_permissions.is_nil()), (0, true, false));
+        assert_eq!((repeated.meta.index, repeated.lacks_room, repeated.own_rights.is_nil()), (0, true, false));
     }
 }
 

@@ -93,7 +93,7 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     match (command, finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
         // The handler knew of the shortage, and has kept only failures and removals.
-        (_, Finish::ServicePublish(reply)) if reply.lacks_room && reply.own_permissions.is_nil() => Shortage::Exhausted,
+        (_, Finish::ServicePublish(reply)) if reply.lacks_room && reply.own_rights.is_nil() => Shortage::Exhausted,
         (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
         (
             Command::ServicesUpdate(update)

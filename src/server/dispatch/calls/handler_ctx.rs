@@ -132,7 +132,7 @@ impl Server {
                 let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&id).max(self.tasks.liveness.heard(&id))?;
                 Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
-            Need::Room => {
+            Need::FreeSpace => {
                 Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
             }
             Need::Parts => Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx.clone() },

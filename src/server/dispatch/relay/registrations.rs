@@ -58,8 +58,8 @@ impl Server {
             }
             Ok(request) if request.action == action::READ_SELF => {
                 let (action, note) = (action::READ_METRICS.to_owned(), String::new());
-                let request = AgentServiceRequest { action, note, ..request };
-                return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
+                let noted = AgentServiceRequest { action, note, ..request };
+                return self.on_agent_step(now, id, CallStep::Ask(Box::new(noted)));
             }
             Ok(mut request) => {
                 if request.action == action::READ_SERVICE {

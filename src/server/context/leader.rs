@@ -39,6 +39,9 @@ pub(in crate::server) struct Leader {
     /// Whether this server has neither led nor been linked to a leader since it started with a database. That database
     /// may be a copy, which names the original's servers, so this server sends no call and no client to any of them.
     pub(in crate::server) awaits_admission: bool,
+    /// Whether this server has started with an empty log, and has not applied the entry that makes it a member. Until
+    /// then its state may lack anything that the cluster had stored before.
+    pub(in crate::server) awaits_membership: bool,
     /// The replica's view of the database, with the postgres engine.
     pub(in crate::server) database: DatabaseStatus,
 }

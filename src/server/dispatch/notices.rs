@@ -57,7 +57,11 @@ impl Server {
             Notice::Raft(raft::Notice::SendSnapshot { message, state }) => {
                 self.peers.transfers(context!(self, now), |sent, links| sent.send(now, links, *message, state));
             }
-            Notice::Members(members) => self.peers.on_members(context!(self, now), members),
+            Notice::Members(members) => {
+                let awaited = self.leader.awaits_membership || members.voters.is_empty();
+                self.peers.on_members(context!(self, now), members);
+                self.leader.awaits_membership = awaited && !self.peers.is_member(self.settings.replica.0);
+            }
             Notice::Raft(raft::Notice::Progress(progress)) => self.peers.on_progress(context!(self, now), progress),
             Notice::Raft(raft::Notice::LostEntries(through)) => {
                 self.peers.on_lost_entries(context!(self, now), through)

@@ -93,6 +93,7 @@ impl Forwarding {
     /// Returns the current leadership status for routing.
     pub(in crate::server) fn known_leader(&self, cx: &ServerContext<'_>) -> RouteStatus {
         let view = cx.leader.view();
+        let is_filling = cx.notified_index == 0 || cx.leader.awaits_membership;
         RouteStatus {
             here: cx.leader.leads_with_lease(cx.now),
             // R1.68: a leader whose address is unknown counts as no leader. Nomad's servers find theirs themselves.
@@ -100,7 +101,7 @@ impl Forwarding {
             applied: cx.notified_api_index,
             is_barred: cx.leader.is_barred
                 || cx.leader.standing != Standing::Member
-                || (!cx.settings.shares_log && !cx.settings.is_relay() && cx.notified_index == 0)
+                || (!cx.settings.shares_log && !cx.settings.is_relay() && is_filling)
                 || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),
         }

@@ -196,6 +196,23 @@ fn stale_reads_are_answered_where_they_were_asked() {
 }
 
 #[test]
+fn a_new_server_answers_no_stale_read_before_it_has_applied_its_own_join() {
+    use crate::base::id::ReplicaId;
+    use crate::consensus::{Membership, Notice};
+
+    let mut rig = follower(2);
+    let own = rig.server.settings.replica;
+    rig.apply_and_notify(crate::wire::entry::Command::Noop);
+    for (voters, learners) in [(vec![], vec![]), (vec![ReplicaId(2)], vec![]), (vec![ReplicaId(2)], vec![own])] {
+        let is_member = !learners.is_empty();
+        rig.feed(Input::Notices(vec![Notice::Members(Membership { voters, learners, ..Membership::default() })]));
+        let query = QueryOptions { region: "global".to_owned(), allow_stale: true, ..QueryOptions::default() };
+        let conn = rig.call("Node.List", &GenericRequest { query });
+        assert_eq!(!rig.received(conn).is_empty(), is_member);
+    }
+}
+
+#[test]
 fn a_read_goes_to_the_next_leader_and_a_write_that_was_sent_is_of_unknown_outcome() {
     // R1.67, R1.70, R2.20, R3.10
     let mut rig = follower(2);

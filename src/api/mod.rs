@@ -330,7 +330,7 @@ pub struct Ctx {
     pub stamp: Option<Arc<WriteStamp>>,
     /// For a publication, whether every server is known to take parts, and thus nodes with more than 256 instances.
     pub takes_parts: bool,
-    /// For a parked query that runs again, the value of its last [`Park::shown`](outcome::Park::shown).
+    /// For a parked query that runs again, the value of its last `Park::shown`.
     pub shown: Option<outcome::Shown>,
     /// Credentials of the servers linked to this one, by server ID. None is empty.
     pub passes: Arc<BTreeMap<String, SessionKey>>,

@@ -33,16 +33,16 @@ pub struct RpcCall {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// The PROXY header from a load balancer arrived. Holds the client's address, or `None` if the balancer's own
-    /// address applies. Reported first and once; further input waits for [`Conn::admit`].
+    /// address applies. Reported first and once; further input waits for `Conn::admit`.
     Proxied(Option<SocketAddr>),
     /// The protocol has been identified. Reported once. `Rpc(Raft)` and `Rpc(Streaming)` connections process no further
-    /// input until [`Conn::admit`].
+    /// input until `Conn::admit`.
     Protocol(Protocol),
     /// The TLS handshake is done.
     Secured(Option<Arc<PeerCertificate>>),
-    /// A call arrived. The next call on its stream is reported only after [`Conn::reply`].
+    /// A call arrived. The next call on its stream is reported only after `Conn::reply`.
     Call(RpcCall),
-    /// The header of a streaming call arrived. Answer it with [`Conn::streaming_ack`].
+    /// The header of a streaming call arrived. Answer it with `Conn::streaming_ack`.
     Streaming {
         /// Stream of the call; 0 if the call has a connection of its own.
         stream: StreamId,
@@ -59,7 +59,7 @@ pub enum Event {
         base: u64,
     },
     /// More bytes on a streaming stream, after the argument (or, on one that we opened, after the ack), or of an
-    /// HTTP upload. They count against the window until [`Conn::consumed`].
+    /// HTTP upload. They count against the window until `Conn::consumed`.
     Bytes {
         /// Stream that carried the bytes.
         stream: StreamId,
@@ -70,11 +70,11 @@ pub enum Event {
     Finished(StreamId),
     /// A stream has ended, along with any call on it: the peer reset it, closed it or violated the protocol.
     Gone(StreamId),
-    /// A streaming stream can take more bytes, after [`Conn::send_bytes`] took less than it was given.
+    /// A streaming stream can take more bytes, after `Conn::send_bytes` took less than it was given.
     Writable(StreamId),
     /// The answer to a call that we made: a body, or the error text.
     Answer {
-        /// The stream of [`Conn::call`].
+        /// The stream of `Conn::call`.
         stream: StreamId,
         /// A body, or the error.
         result: Result<Box<[u8]>, Refusal>,
@@ -82,7 +82,7 @@ pub enum Event {
     /// An outgoing call ended without an answer because its stream or connection was lost. This is the call's last
     /// event; it replaces [`Event::Gone`], which is used for other streams.
     Lost {
-        /// The stream of [`Conn::call`].
+        /// The stream of `Conn::call`.
         stream: StreamId,
         /// Whether the peer may have read any byte of the call (R3.9). If false, the call has not been executed and
         /// never will be: no byte has left or will leave this process, or the peer refused the stream without reading
@@ -97,7 +97,7 @@ pub enum Event {
     GoesAway,
     /// The ack of a streaming stream that we opened: empty, or the error.
     Acked {
-        /// The stream of [`Conn::open_streaming`].
+        /// The stream of `Conn::open_streaming`.
         stream: StreamId,
         /// Empty, or the text of the error.
         error: String,

@@ -17,7 +17,7 @@ use super::work::{AppliedWrite, LargeRequest, ParsedRequest};
 /// A unit of work for a handler.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Identifies the job in [`Input::Ran`].
+    /// Identifies the job in `Input::Ran`.
     pub id: CallId,
     /// The work to do.
     pub work: Work,

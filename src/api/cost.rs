@@ -155,7 +155,8 @@ pub(super) fn catalog(body: &[u8], state: &State) -> bool {
 
 /// Returns the sum of some sizes, unless there are more than `most`.
 fn sum_of_few(mut sizes: impl Iterator<Item = u64>, most: usize) -> Option<u64> {
-    Some(sizes.by_ref().take(most).sum()).filter(|_| sizes.next().is_none())
+    let sum = sizes.by_ref().take(most).sum();
+    sizes.next().is_none().then_some(sum)
 }
 
 /// Returns the size of the nodes and instances that a read of the catalog selects by a node's name, by a status or by

@@ -41,7 +41,7 @@ impl Quotas {
                 return Ok(());
             }
         }
-        let mut namespaces: SmallVec<[(&str, VarUsage, VarUsage); 1]> = SmallVec::new();
+        let mut namespaces: SmallVec<(&str, VarUsage, VarUsage), 1> = SmallVec::new();
         for op in ops {
             let stored = state.var(&op.namespace, &op.path);
             let known = namespaces.iter().position(|(namespace, ..)| *namespace == &*op.namespace);

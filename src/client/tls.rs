@@ -13,6 +13,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::base::secret;
 use crate::wire::chain_only::ChainOnly;
+use crate::wire::crypto;
 use crate::wire::pem::{self, PemError};
 
 /// The PEM files that [`load_tls`] reads.
@@ -79,7 +80,7 @@ impl TlsSettings {
         roots.add_parsable_certificates(pem::authorities(authorities.as_bytes()).map_err(unread)?);
         let (chain, key) =
             (pem::certificates(chain.as_bytes()).map_err(unread)?, pem::private_key(key.as_bytes()).map_err(unread)?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(crypto::provider());
         let builder = builder.with_safe_default_protocol_versions().map_err(wrong)?.with_root_certificates(roots);
         let config = Arc::new(builder.with_client_auth_cert(chain, key).map_err(wrong)?);
         let name = name.to_owned().try_into().map_err(|_| TlsError(format!("{name} is not a server's name")))?;
@@ -131,7 +132,7 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
 /// # Errors
 /// Returns an error that names the file that cannot be read or used.
 pub fn load_tls(files: &TlsFiles, name: &ServerName) -> Result<TlsSettings, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto::provider();
     let roots = load_roots(files)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

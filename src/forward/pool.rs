@@ -94,7 +94,7 @@ impl<W> Pool<W> {
     }
 
     /// Like `sessions`, without an allocation for the usual number.
-    pub(super) fn sessions_inline(&self, address: &str) -> SmallVec<[ConnId; 4]> {
+    pub(super) fn sessions_inline(&self, address: &str) -> SmallVec<ConnId, 4> {
         let sessions = self.remotes.get(address).map_or([].as_slice(), |place| &place.sessions);
         sessions.iter().map(|session| session.conn).collect()
     }

@@ -460,7 +460,7 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
     for nth in 0..cx.options.others {
         let number = clients.len();
         let node = cx.rng.below(nodes as u64) as usize;
-        let one = Some(node).filter(|_| cx.rng.chance(1, 2));
+        let one = cx.rng.chance(1, 2).then_some(node);
         clients.push(match nth {
             0 => Client::new(number, &ANY, vec![Role::Operator]),
             1 => Client::new(number, &EVENTS, vec![Role::Subscriber { node: one, from: 0 }]),

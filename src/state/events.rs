@@ -52,7 +52,7 @@ pub(crate) const SERVICE_REGISTRATION: &str = "ServiceRegistration";
 pub(crate) const SERVICE_DEREGISTRATION: &str = "ServiceDeregistration";
 
 /// The events of one entry. There is usually one, which needs no allocation.
-pub(crate) type Events = SmallVec<[Event; 1]>;
+pub(crate) type Events = SmallVec<Event, 1>;
 
 /// One event of one entry.
 #[derive(Clone, Debug, PartialEq)]

@@ -138,7 +138,7 @@ pub enum ApplyResult {
     /// Refused, with the text that the caller sees (`node not found`).
     Refused(String),
     /// One outcome for each write of a [`Command::VarApply`].
-    Vars(SmallVec<[VarOutcome; 1]>),
+    Vars(SmallVec<VarOutcome, 1>),
     /// A check-and-set of a configuration failed because the ModifyIndex differed.
     NoMatch,
     /// The write was already applied at an earlier index and was not applied again (R2.24).

@@ -73,8 +73,8 @@ impl Presented<'_> {
     fn digest(&self) -> [u8; DIGEST_BYTES] {
         let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
         let mut text = [MARK; DIGEST_BYTES];
-        for (pair, byte) in text[1..].chunks_exact_mut(2).zip(self.hash) {
-            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        for (pair, byte) in text[1..].as_chunks_mut().0.iter_mut().zip(self.hash) {
+            *pair = [digit(byte >> 4), digit(byte & 15)];
         }
         text
     }

@@ -21,11 +21,11 @@ pub(crate) const PREFIX_BYTES_MAX: usize = 253;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     /// Keys of the changed objects and tables.
-    pub keys: SmallVec<[WatchKey; 2]>,
+    pub keys: SmallVec<WatchKey, 2>,
     /// The [`WatchKey::machine`] of each node that has changed or has another liveness.
     pub names: Vec<WatchKey>,
     /// Namespace and path of each changed variable. Each also affects all prefixes of its path.
-    pub vars: SmallVec<[(Arc<str>, Arc<str>); 1]>,
+    pub vars: SmallVec<(Arc<str>, Arc<str>), 1>,
     /// Whether the whole state was replaced, so that every parked query must run again (R1.95).
     pub everything: bool,
 }

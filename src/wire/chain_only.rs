@@ -45,7 +45,7 @@ pub(crate) use signature_methods;
 
 /// Returns the signature algorithms that `ring` can verify.
 pub(crate) fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    super::crypto::provider().signature_verification_algorithms
 }
 
 /// A server certificate verifier that checks everything except the name.

@@ -12,6 +12,7 @@ pub(crate) mod caller;
 pub(crate) mod certificate;
 pub(crate) mod chain_only;
 pub mod class;
+pub(crate) mod crypto;
 #[cfg(feature = "core")]
 pub(crate) mod enrolment;
 #[cfg(feature = "core")]

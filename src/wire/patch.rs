@@ -146,7 +146,7 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<Field<'_>>) -
     }
     let is_replaced = |key: &[u8]| patch.names(key) || more.is_some_and(|(name, _)| name.as_bytes() == key);
     // The runs of fields that are kept. The header needs their count, and a large body must be copied only once.
-    let (mut kept, mut from) = (SmallVec::<[&[u8]; 8]>::new(), d.position());
+    let (mut kept, mut from) = (SmallVec::<&[u8], 8>::new(), d.position());
     for _ in 0..len {
         let start = d.position();
         let key = d.bytes().ok();

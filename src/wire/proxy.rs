@@ -54,7 +54,7 @@ impl fmt::Display for ProxyError {
         match self {
             ProxyError::NoSignature => f.write_str("no PROXY header of version 2"),
             ProxyError::Version(version) => write!(f, "version {version} is not 2"),
-            ProxyError::Command(command) => write!(f, "command {command:#03x} is unknown"),
+            ProxyError::Command(command) => write!(f, "command {command:#x} is unknown"),
             ProxyError::Family(family) => write!(f, "address family {family:#04x} is unknown"),
             ProxyError::TooLong(bytes) => write!(f, "{bytes} bytes are more than {HEADER_BYTES_MAX}"),
             ProxyError::TooShort(bytes) => write!(f, "{bytes} bytes are too few for the addresses"),

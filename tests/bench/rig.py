@@ -333,7 +333,7 @@ class Process:
         """Returns the resident memory without the pages of files, such as the program, which the kernel can reclaim."""
         return self.status_bytes("RssAnon")
 
-    def settle(self, *others: "Process") -> None:
+    def settle(self, *others: Process) -> None:
         """Waits up to 20 s until this process and `others` end the work of earlier calls, such as a snapshot."""
         busy = [self, *others]
         for _ in range(200):
@@ -401,7 +401,7 @@ class Holdfast(Process):
         self.launch()
         return self
 
-    def relay(self, servers: Sequence["Holdfast"], tables: str = "", limits: str = NO_CONN_LIMITS) -> Self:
+    def relay(self, servers: Sequence[Holdfast], tables: str = "", limits: str = NO_CONN_LIMITS) -> Self:
         upstreams = json.dumps([server.rpc_address for server in servers])
         self.write_config(f'role = "relay"\n[relay]\nservers = {upstreams}\n{tables}', limits)
         self.launch()

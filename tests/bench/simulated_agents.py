@@ -55,7 +55,7 @@ class Alarm:
 class Pings:
     """The pings of one agent."""
 
-    def __init__(self, agent: "Agent", credentials: dict[str, object]) -> None:
+    def __init__(self, agent: Agent, credentials: dict[str, object]) -> None:
         self.agent, self.loop, self.counts = agent, agent.loop, agent.fleet.counts
         self.alarm = Alarm(self.loop, self.attempt)
         # The request without its last eight bytes, which are the slack.
@@ -105,7 +105,7 @@ class Pings:
 class Agent:
     """One simulated agent."""
 
-    def __init__(self, fleet: "Fleet", number: int) -> None:
+    def __init__(self, fleet: Fleet, number: int) -> None:
         self.fleet, self.loop, self.term, self.leader = fleet, fleet.loop, 0, ""
         self.links: dict[str, Link] = {}
         node_id, secret, boot_id = (f"{number:08x}-0000-4000-8000-00000000000{nth}" for nth in (1, 2, 3))

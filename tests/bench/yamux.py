@@ -83,7 +83,7 @@ class Link:
     It ignores the send window, which one small request at a time cannot exhaust.
     """
 
-    def __init__(self, loop: Loop, tls: ssl.SSLContext, server: str, on_change: Callable[["Link"], None]) -> None:
+    def __init__(self, loop: Loop, tls: ssl.SSLContext, server: str, on_change: Callable[[Link], None]) -> None:
         self.loop, self.tls, self.server, self.on_change = loop, tls, server, on_change
         self.is_open, self.has_opened, self.input, self.numbers = False, False, b"", itertools.count(1, 2)
         self.idle: list[Stream] = []

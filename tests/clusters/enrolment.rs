@@ -176,7 +176,7 @@ fn every_refusal_names_its_remedy_and_overwrites_nothing() {
 fn trusting(ca_file: &Path) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca_file).unwrap()).unwrap();
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = rustls::ClientConfig::builder_with_provider(crate::rig::tls::provider());
     let config = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     Arc::new(config.with_no_client_auth())
 }

@@ -26,7 +26,8 @@ pub fn dig(daemon: &Daemon, name: &str) -> Result<Vec<u8>, u8> {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.send_to(&asked, dns_of(daemon)).unwrap();
     let length = socket.recv(&mut response).unwrap();
-    let mut found: Vec<u8> = response[asked.len()..length].chunks_exact(16).map(|record| record[15]).collect();
+    let mut found: Vec<u8> =
+        response[asked.len()..length].as_chunks::<16>().0.iter().map(|record| record[15]).collect();
     found.sort_unstable();
     if response[3] == 0 { Ok(found) } else { Err(response[3]) }
 }

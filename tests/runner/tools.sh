@@ -84,9 +84,8 @@ install_packages() {
 venv=$target/python-interop patroni=$target/patroni axe=$target/axe-core
 has_patroni() { cmp -s tests/patroni/requirements.txt "$patroni/installed"; }
 
-# Under root, Patroni runs as `nobody`, who may be unable to run a Python from the path. So it gets the system's.
-system_python=python3
-[ "$(id -u)" != 0 ] || system_python=/usr/bin/python3
+# Under root, Patroni runs as `nobody`, who may be unable to follow the links in the path. So it gets the program itself.
+system_python=$(python3 -c 'import os, sys; print(os.path.realpath(sys.executable))' 2>/dev/null)
 install_patroni() {
     "$system_python" -m venv --clear "$patroni" && "$patroni/bin/pip" install --quiet -r tests/patroni/requirements.txt &&
         cp tests/patroni/requirements.txt "$patroni/installed"
@@ -107,7 +106,7 @@ prepare_tools() {
     fi
     if wants patroni && ! has_patroni; then install_patroni; fi
     if wants ui && ! [ -e "$axe/node_modules" ]; then
-        npm install --silent --no-save --prefix "$axe" axe-core@4.14.1 || printf 'missing: the npm package axe-core\n'
+        npm install --silent --no-save --prefix "$axe" axe-core@4.14.2 || printf 'missing: the npm package axe-core\n'
     fi
     if wants go && has_go; then quietly "$part_limit" env -C tests/go go test -c -o /dev/null .; fi
     ! wants package || quietly "$package_limit" tests/package/make prepare

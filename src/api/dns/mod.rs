@@ -102,7 +102,7 @@ impl Zone<'_> {
             return Plan::Reply(answer::header_only(message.header(), code));
         };
         let lower = question.name.to_canonical_name::<Vec<u8>>();
-        let labels: SmallVec<[&[u8]; 8]> = lower.iter().map(|label| label.as_slice()).collect();
+        let labels: SmallVec<&[u8], 8> = lower.iter().map(|label| label.as_slice()).collect();
         let is_served = question.class == Class::IN && ![Rtype::AXFR, Rtype::IXFR].contains(&question.kind);
         Plan::Reply(match labels.split_last().and_then(|(_root, labels)| self.inside(labels)).filter(|_| is_served) {
             _ if !is_query => question.error(OptRcode::NOTIMP),
@@ -139,7 +139,7 @@ impl Zone<'_> {
 
     /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.
     pub(super) fn subject_of_host(self, host: &str) -> Option<Subject> {
-        let labels: SmallVec<[&[u8]; 8]> = host.split('.').map(str::as_bytes).collect();
+        let labels: SmallVec<&[u8], 8> = host.split('.').map(str::as_bytes).collect();
         self.subject(self.inside(&labels)?)
     }
 

@@ -203,12 +203,8 @@ impl VariableCipher {
 }
 
 /// Returns the additional authenticated data for a variable's location.
-fn place(namespace: &str, path: &str) -> SmallVec<[u8; 128]> {
-    let mut place = SmallVec::new();
-    for part in [namespace.as_bytes(), b"\0", path.as_bytes()] {
-        place.extend_from_slice(part);
-    }
-    place
+fn place(namespace: &str, path: &str) -> SmallVec<u8, 128> {
+    namespace.bytes().chain([0]).chain(path.bytes()).collect()
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring::default_provider;
 use rustls_pki_types::ServerName;
 
 use crate::base::secret;
@@ -21,6 +20,7 @@ use crate::edge::storage::files::read_whole;
 use crate::wire::pem::{self, PemError};
 
 use super::http::{ANSWER_TIMEOUT, Consul};
+use crate::wire::crypto;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 /// Maximum size of a token's file, in bytes.
@@ -115,7 +115,7 @@ fn verifier(lookup: &impl Lookup) -> Result<Arc<dyn ServerCertVerifier>, String>
 }
 
 fn tls(lookup: &impl Lookup, host: &str) -> Result<TlsSettings, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(crypto::provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier(lookup)?);
     let config = match (lookup("CONSUL_CLIENT_CERT"), lookup("CONSUL_CLIENT_KEY")) {

@@ -15,6 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
 use crate::cli::tests::holdfast;
+use crate::wire::crypto;
 
 /// Runs `holdfast tls` in a folder; it must end well.
 fn tls(folder: &Path, line: &[&str]) -> String {
@@ -36,7 +37,7 @@ fn roots(folder: &Path) -> Arc<RootCertStore> {
 
 /// Verifies the server certificate in `file` for `name` as a rustls client would, `days` days from now.
 fn verify(folder: &Path, file: &str, name: &str, days: i64) -> Result<(), Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto::provider();
     let crls = CertificateRevocationListDer::from_pem_file(folder.join("crl.pem")).ok();
     let builder = WebPkiServerVerifier::builder_with_provider(roots(folder), provider);
     let verifier = builder.with_crls(crls).build().unwrap();
@@ -47,7 +48,7 @@ fn verify(folder: &Path, file: &str, name: &str, days: i64) -> Result<(), Error>
 }
 
 fn as_client(folder: &Path, file: &str) -> Result<(), Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto::provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(folder), provider).build().unwrap();
     verifier.verify_client_cert(&der(&folder.join(file)), &[], UnixTime::now()).map(|_| ())
 }

@@ -17,6 +17,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::mux::session::{Event, Limits, MuxSession, Side};
+use crate::wire::crypto;
 use crate::wire::msgpack::{Encoder, Msg, Scan, Scanner};
 use crate::wire::rpc;
 use crate::wire::yamux::GoAway;
@@ -348,7 +349,7 @@ pub(crate) fn server_tls(folder: &Path, name: &str) -> Arc<rustls::ServerConfig>
     let load = |file: String| CertificateDer::from_pem_file(folder.join(file)).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(load("ca.pem".to_owned())).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto::provider();
     let verifier =
         rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
     let key = PrivateKeyDer::from_pem_file(folder.join(format!("{name}-key.pem"))).unwrap();

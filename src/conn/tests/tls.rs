@@ -3,6 +3,7 @@
 use super::*;
 use crate::conn::tls::{TlsClient, TlsServer};
 use crate::conn::{Answer, Protocol};
+use crate::wire::crypto::provider;
 use crate::wire::first_byte::FirstByte;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -32,10 +33,6 @@ fn roots(issuer: &Issuer) -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add(issuer.der().clone()).unwrap();
     Arc::new(roots)
-}
-
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 pub(super) struct World {

@@ -18,11 +18,11 @@ use crate::base::time::format_rfc3339;
 use crate::client::connect_to_first;
 use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
-use crate::edge::tls::trust::provider;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
 use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request, sponsorship};
 use crate::wire::chain_only::signature_methods;
 use crate::wire::class::{ErrorKind, split_status, without_hops};
+use crate::wire::crypto::provider;
 use crate::wire::enrolment::{
     EnrolRequest, EnrolResponse, IssuedCertificate, LeaveRequest, LeaveResponse, RenewRequest, TOO_EARLY,
 };

@@ -12,9 +12,6 @@ use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
 
-/// Size of the buffer for control messages, which holds one `in6_pktinfo` with room to spare.
-const CONTROL_BYTES: usize = 128;
-
 pub(in crate::edge) struct DnsSocket {
     socket: UdpSocket,
     pub(in crate::edge) bound: SocketAddr,
@@ -25,9 +22,9 @@ impl DnsSocket {
         let bound = socket.local_addr()?;
         match bound.ip() {
             ip if !ip.is_unspecified() => {}
-            IpAddr::V4(_) => setsockopt(socket.as_raw_fd(), sockopt::Ipv4PacketInfo, &true)?,
+            IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
             // This option also reports IPv4 addresses, in their mapped form.
-            IpAddr::V6(_) => setsockopt(socket.as_raw_fd(), sockopt::Ipv6RecvPacketInfo, &true)?,
+            IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
         }
         Ok(DnsSocket { socket, bound })
     }
@@ -37,10 +34,10 @@ impl DnsSocket {
         if !self.bound.ip().is_unspecified() {
             return self.socket.recv_from(buffer).map(|(count, peer)| (count, peer, None));
         }
-        let (mut parts, mut control) = ([IoSliceMut::new(buffer)], Vec::with_capacity(CONTROL_BYTES));
+        let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
         let message =
             recvmsg::<SockaddrStorage>(self.socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
-        let asked = message.cmsgs().find_map(|control| match control {
+        let asked = message.cmsgs()?.find_map(|control| match control {
             ControlMessageOwned::Ipv4PacketInfo(info) => Some(IpAddr::from(info.ipi_addr.s_addr.to_ne_bytes())),
             ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
             _ => None,

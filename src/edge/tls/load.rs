@@ -33,10 +33,11 @@ use crate::wire::pem::{self, PemError};
 use super::expiry::{self, CertificateExpiry};
 use super::path::{self, CertificationPath, Link};
 use super::public::{self, ByServerName, PublicCertificate, Slot};
-use super::trust::{ClientAuth, ServerAuth, Trust, provider};
+use super::trust::{ClientAuth, ServerAuth, Trust};
 use super::validate::{self, Fault, FaultKind, PresentedChain, Purpose};
 use super::waiver::WithWaiver;
 use super::{lists, policy};
+use crate::wire::crypto::provider;
 
 /// Size of each listener's session cache. The oldest session is evicted first.
 const RESUMABLE_SESSIONS_MAX: usize = 1024;

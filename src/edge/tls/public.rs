@@ -20,8 +20,8 @@ use crate::wire::certificate::Validity;
 
 use super::load::Identity;
 use super::path;
-use super::trust::provider;
 use super::validate::Fault;
+use crate::wire::crypto::provider;
 
 /// The contents of `tls.http_cert_file` and `tls.http_key_file`, which match each other.
 #[derive(Clone, Debug)]

@@ -21,6 +21,7 @@ use crate::config::TlsConfig;
 use super::load::{TlsMaterial, load};
 use super::validate::Fault;
 use crate::edge::sys::clock;
+use crate::wire::crypto;
 
 fn lines(faults: &[Fault]) -> String {
     faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
@@ -126,7 +127,7 @@ impl Folder {
 
 /// Shakes hands in memory; the error of whichever side had one first.
 fn handshake(server: &Arc<rustls::ServerConfig>, ca: &Ca, client: Option<&Leaf>) -> Result<(), rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto::provider();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(provider)

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 
 use crate::wire::chain_only::{ChainOnly, signature_methods};
+use crate::wire::crypto::provider;
 
 use super::lists;
 use super::members::MembersOnly;
@@ -112,10 +112,6 @@ impl<'a> Trust<'a> {
             .unwrap_or_else(|| (error.to_string(), "copy the file again from where it was made"));
         Fault::new(key, file, cause, remedy)
     }
-}
-
-pub(in crate::edge) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Verifiers that differ only in their revocation lists. A chain is valid if one accepts it and none finds it revoked.

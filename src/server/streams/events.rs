@@ -282,7 +282,7 @@ fn event_message<'a>(index: u64, events: impl Iterator<Item = Cow<'a, Event>>) -
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::state::events::Payload;
@@ -291,14 +291,14 @@ mod tests {
     use crate::wire::msgpack::SharedBytes;
 
     fn event() -> Events {
-        smallvec![Event {
+        SmallVec::from([Event {
             topic: "Node",
             kind: "NodeRegistration",
             key: "a".into(),
             filter_keys: Vec::new(),
             namespace: "".into(),
             payload: Payload::Node(Arc::default()),
-        }]
+        }])
     }
 
     fn wants(index: i64) -> EventFilter {

@@ -60,7 +60,7 @@ impl Query {
 }
 
 /// A list that usually has one element, which it stores without allocating.
-type SmallList<T> = SmallVec<[T; 1]>;
+type SmallList<T> = SmallVec<T, 1>;
 
 struct Group {
     query: Query,
@@ -130,7 +130,7 @@ impl Parked {
                 let group = Group {
                     query,
                     hash,
-                    keys: SmallList::from_slice(keys),
+                    keys: SmallList::from(keys),
                     waiters: SmallList::new(),
                     shown: None,
                     running: false,
@@ -320,7 +320,7 @@ impl Parked {
             return false;
         }
         if group.keys.as_slice() != keys {
-            let old = std::mem::replace(&mut group.keys, SmallList::from_slice(keys));
+            let old = std::mem::replace(&mut group.keys, SmallList::from(keys));
             self.unwatch(group_key, old.as_slice());
             self.watch(group_key, keys);
         }

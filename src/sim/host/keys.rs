@@ -27,8 +27,8 @@ impl Host {
         };
         let id = known.filter(|_| !fresh).unwrap_or_else(|| {
             let (id, mut seed) = (rng.uuid(), [0; 32]);
-            for part in seed.chunks_exact_mut(8) {
-                part.copy_from_slice(&rng.next_u64().to_le_bytes());
+            for part in seed.as_chunks_mut().0 {
+                *part = rng.next_u64().to_le_bytes();
             }
             keys.insert(id.clone(), seed);
             id

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::state::{fnv, node};
 use crate::wire::msgpack::{Decoder, Kind, Result, shared};
@@ -166,7 +166,7 @@ fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
 fn check_value(d: &mut Decoder<'_>) -> Result<()> {
     // For each open map or list: the number of values left, and whether it is a map, in which every other value is a
     // key.
-    let mut open: SmallVec<[(usize, bool); 8]> = smallvec![(1, false)];
+    let mut open: SmallVec<(usize, bool), 8> = SmallVec::from([(1, false)]);
     while let Some((left, is_map)) = open.last_mut() {
         let Some(fewer) = left.checked_sub(1) else {
             open.pop();

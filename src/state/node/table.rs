@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdSet;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::base::id::Index;
 use crate::state::events::{self, Event};
@@ -359,7 +359,7 @@ impl Nodes {
         let applied = Applied {
             result: ApplyResult::Done,
             touched: [WatchKey::nodes(), WatchKey::node(&node.id)].into(),
-            events: smallvec![Event::of_node(kind, &node)],
+            events: SmallVec::from([Event::of_node(kind, &node)]),
         };
         self.store(at.index, node);
         applied

@@ -66,6 +66,8 @@ impl State {
     /// Returns the instance that Consul's API shows on a node under this ID.
     pub(crate) fn instance_with_id(&self, node_id: &str, consul_id: &str) -> Option<&Arc<Instance>> {
         let hash = id_hash(consul_id);
-        self.instances_within(node_id, &[hash..=hash]).into_iter().find(|it| it.consul_id() == consul_id)
+        self.instances_within(node_id, std::slice::from_ref(&(hash..=hash)))
+            .into_iter()
+            .find(|it| it.consul_id() == consul_id)
     }
 }

@@ -435,7 +435,7 @@ impl State {
             for key in publisher.members.keys() {
                 let instance = services.instances.row(key).unwrap();
                 let hash = id_hash(instance.consul_id());
-                assert!(self.instances_within(&node.id, &[hash..=hash]).contains(&instance));
+                assert!(self.instances_within(&node.id, std::slice::from_ref(&(hash..=hash))).contains(&instance));
                 assert_eq!((&instance.node, &*instance_key(&instance.spec.name)), (&publisher.node, &**key));
                 assert!(self.namespace(&instance.spec.name.namespace).is_some());
                 assert!(instance.create_index <= instance.modify_index);

@@ -140,7 +140,7 @@ impl<T> Tree<T> {
     /// Returns the rows whose keys have `prefix` and are at least `from`, in key order. Reads no key on the way.
     pub(super) fn under<'a>(&'a self, prefix: &str, from: &str) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
         // No text contains the byte 0xff, so this is above all keys with the prefix and below all later ones.
-        let above: SmallVec<[u8; 64]> = prefix.bytes().chain([0xff]).collect();
+        let above: SmallVec<u8, 64> = prefix.bytes().chain([0xff]).collect();
         self.between(from.max(prefix).as_bytes().min(&above), &above)
     }
 
@@ -358,7 +358,7 @@ type Run<'a, T> = Zip<slice::Iter<'a, Arc<str>>, slice::Iter<'a, Slot<T>>>;
 /// An iterator over keys and rows.
 pub(super) struct Range<'a, T> {
     /// The remaining rows, as runs of entries in descending key order.
-    runs: SmallVec<[Run<'a, T>; 6]>,
+    runs: SmallVec<Run<'a, T>, 6>,
 }
 
 impl<'a, T> Iterator for Range<'a, T> {

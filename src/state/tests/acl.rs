@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::sections::{what, with_sections};
 use super::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::state::acl::Token;
 use crate::state::acl::rules::{Acl, VarCapability};
@@ -76,7 +76,7 @@ pub(super) fn remove_namespaces(names: &[&str]) -> Command {
 }
 
 pub(super) fn refusal(applied: Applied) -> String {
-    assert_eq!((applied.touched.keys, applied.events), (smallvec![], smallvec![]));
+    assert_eq!((applied.touched.keys, applied.events), (SmallVec::new(), SmallVec::new()));
     match applied.result {
         ApplyResult::Refused(why) => why,
         other => panic!("{other:?} is no refusal"),

@@ -1,7 +1,7 @@
 //! Tests of the effects and refusals of the node and signing key commands, except drains.
 
 use super::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::state::node::{MAX_EVENTS, NodeStatus};
 use crate::wire::body::node::go_time;
@@ -307,7 +307,7 @@ fn signing_keys_are_added_once() {
     let mut world = World::default();
     assert_eq!((world.state.signing_keys().len(), world.state.signing_keys_index()), (0, Index(0)));
     let applied = world.apply(signing_key("k"));
-    assert_eq!((applied.touched.keys, applied.events), (smallvec![WatchKey::signing_keys()], smallvec![]));
+    assert_eq!((applied.touched.keys, applied.events), (SmallVec::from([WatchKey::signing_keys()]), SmallVec::new()));
     assert_eq!(world.apply(signing_key("k")), Applied::default());
     world.apply(signing_key("j2"));
     let ids: Vec<_> = world.state.signing_keys().iter().map(|key| (&*key.key_id, key.create_index)).collect();

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::state::watch::WatchKey;
 use crate::wire::body::node::{DrainStrategy, NodeEvent};
@@ -182,7 +182,7 @@ impl World {
     fn refuse(&mut self, command: Command) -> String {
         let before = self.state.clone();
         let applied = self.apply(command);
-        assert_eq!((applied.touched.keys, applied.events), (smallvec![], smallvec![]));
+        assert_eq!((applied.touched.keys, applied.events), (SmallVec::new(), SmallVec::new()));
         assert_eq!(nodes(&before), nodes(&self.state));
         assert_eq!(before.nodes_index(), self.state.nodes_index());
         match applied.result {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use ring::digest::{SHA256, digest};
 
 use super::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::state::keyring::{ACTIVE_KEY, KEY_IN_USE};
 use crate::state::snapshot::{read, write};
@@ -62,7 +62,7 @@ fn configurations_are_compared_and_set() {
     ] {
         let applied = world.apply(command);
         let expected = if result == ApplyResult::Done { touched.clone() } else { Touched::default() };
-        assert_eq!((applied.result, applied.touched, applied.events), (result, expected, smallvec![]));
+        assert_eq!((applied.result, applied.touched, applied.events), (result, expected, SmallVec::new()));
     }
     let now = world.state.autopilot_config();
     assert_eq!((now.max_trailing_logs, now.create_index, now.modify_index), (12, 1, 4));
@@ -151,7 +151,7 @@ fn a_snapshot_takes_the_place_of_the_state() {
     let time = world.state.time_unix_nanos();
     let applied = world.apply(last.clone());
     let everything = Touched { everything: true, ..Touched::default() };
-    assert_eq!((applied.result, applied.touched, applied.events), (ApplyResult::Done, everything, smallvec![]));
+    assert_eq!((applied.result, applied.touched, applied.events), (ApplyResult::Done, everything, SmallVec::new()));
     let state = &world.state;
     let index = before.len() as u64 + 4;
     assert_eq!((state.index(), state.restore_under_way()), (Index(index), None));

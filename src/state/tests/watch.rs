@@ -49,7 +49,7 @@ fn prefix_key_reports_its_length() {
 fn touched_set_is_empty_only_without_changes() {
     assert!(Touched::default().is_empty());
     assert!(!Touched::from([WatchKey::acl()]).is_empty());
-    assert!(!Touched { vars: smallvec::smallvec![("default".into(), "a".into())], ..Touched::default() }.is_empty());
+    assert!(!Touched { vars: SmallVec::from([("default".into(), "a".into())]), ..Touched::default() }.is_empty());
     // R1.95
     assert!(!Touched { everything: true, ..Touched::default() }.is_empty());
 }

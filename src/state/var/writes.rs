@@ -34,7 +34,7 @@ impl Vars {
         let mut applied = Applied::default();
         // A write that is refused has changed nothing by itself.
         let before = (ops.len() > 1).then(|| self.clone());
-        let mut outcomes: SmallVec<[VarOutcome; 1]> = ops.iter().map(|op| self.write(at, op, &mut applied)).collect();
+        let mut outcomes: SmallVec<VarOutcome, 1> = ops.iter().map(|op| self.write(at, op, &mut applied)).collect();
         if !outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))) {
             if let Some(before) = before {
                 *self = before;

@@ -51,8 +51,8 @@ impl SessionKey {
         if digits.len() != 2 * KEY_BYTES {
             return None;
         }
-        let byte = |pair: &[u32]| u8::try_from(pair.iter().fold(0, |byte, digit| byte << 4 | digit)).ok();
-        digits.chunks_exact(2).map(byte).collect::<Option<_>>().map(SessionKey)
+        let byte = |[high, low]: &[u32; 2]| u8::try_from(high << 4 | low).ok();
+        digits.as_chunks().0.iter().map(byte).collect::<Option<_>>().map(SessionKey)
     }
 }
 

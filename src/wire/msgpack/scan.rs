@@ -26,7 +26,7 @@ pub struct Scanner {
     /// Values known to be still to come, in all open maps and arrays together.
     owed: u64,
     /// Values still to come in each open map or array, outermost first. Few calls nest deeper than this.
-    open: SmallVec<[u64; 4]>,
+    open: SmallVec<u64, 4>,
     started: bool,
 }
 

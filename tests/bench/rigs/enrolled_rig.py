@@ -72,7 +72,7 @@ class System:
         self.agent = self.processes[-1]
         self.register_path = f"/v1/catalog/register?token={self.admin_token}"
 
-    def fill(self) -> "System":
+    def fill(self) -> System:
         self.agent.await_answer("PUT", f"/v1/kv/bench/0?token={self.tokens[-1]}", "")
         self.agent.put_all(KEYS, f"/v1/kv/bench/%d?token={self.tokens[0]}", "x" * 98)
         # The first instance of each service creates a node.

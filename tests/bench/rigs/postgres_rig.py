@@ -67,7 +67,7 @@ class Database:
     def await_result(self, query: str, expected: str, seconds: int = 10) -> None:
         rig.until(f"{query} gives {expected}", lambda: self.sql(query) == expected, seconds)
 
-    def leader_first(self, servers: list["Server"]) -> list["Server"]:
+    def leader_first(self, servers: list[Server]) -> list[Server]:
         holder = self.sql("SELECT name FROM holdfast.lease")
         return sorted(servers, key=lambda server: server.server_name != holder)
 
@@ -81,7 +81,7 @@ class Server(rig.Holdfast):
         # The supervisor starts nothing while another thread holds this lock.
         self.start_lock = threading.Lock()
 
-    def copy_secret(self, source: "Server") -> None:
+    def copy_secret(self, source: Server) -> None:
         secret = rig.retry(lambda: rig.run(rig.BIN / "holdfast", "operator", "secret", "show", source.data), 10)
         self.secret.touch(0o600)
         self.secret.write_text(secret)

@@ -80,7 +80,7 @@ class System:
         while token := self.call("GET", f"{path}&next_token={token}", is_native=True)[1].get("X-Nomad-NextToken"):
             pass
 
-    def command(self, *words: object, source: "System | None" = None) -> None:
+    def command(self, *words: object, source: System | None = None) -> None:
         """Runs the system's own command line. `source` is the Consul that an import reads."""
         consul = source or self
         environment = {"CONSUL_HTTP_ADDR": f"127.0.0.1:{consul.agent.port}", "CONSUL_HTTP_TOKEN": consul.admin}
@@ -108,7 +108,7 @@ class System:
         made = [self.put("acl/policy", {"Name": f"{name}{nth}", "Rules": it}) for nth, it in enumerate(policies)]
         return self.put("acl/token", {"Policies": [{"ID": policy["ID"]} for policy in made]})["SecretID"]
 
-    def fill(self, scale: float) -> "System":
+    def fill(self, scale: float) -> System:
         self.nodes, self.keys, self.own_services = (round(count * scale) for count in (NODES, KEYS, OWN_SERVICES))
         rules = self.rules = round(RULES * scale)
         for slots in (range(1), range(1, INSTANCES_A_NODE)):

@@ -14,7 +14,7 @@ use rustls_pki_types::pem::PemObject;
 use super::fleet::{Fleet, Machine};
 use crate::rig::cli::Ran;
 use crate::rig::http::HttpClient;
-use crate::rig::tls::{Authority, Identity};
+use crate::rig::tls::{Authority, Identity, provider};
 use crate::rig::{Peer, daemon, require, until};
 
 const PUBLIC: &str = "ui.example.org";
@@ -24,7 +24,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 fn cluster_client(fleet: &Fleet) -> Arc<ClientConfig> {
     let (pem, mut roots) = (fleet.ok(&["ca", "show"]), RootCertStore::empty());
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap));
-    Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+    Arc::new(
+        ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    )
 }
 
 /// Makes a full handshake, since a resumed session would show an earlier certificate.

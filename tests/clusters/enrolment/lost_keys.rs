@@ -209,7 +209,7 @@ fn is_admitted(server: &Machine, chain: &str, key: &str) -> bool {
     let clock = Arc::new(Stopped(UnixTime::since_unix_epoch(Duration::from_secs(ends.unsigned_abs()))));
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(own.iter().skip(1).cloned());
-    let builder = rustls::ClientConfig::builder_with_details(Arc::new(rustls::crypto::ring::default_provider()), clock);
+    let builder = rustls::ClientConfig::builder_with_details(crate::rig::tls::provider(), clock);
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let config = builder.with_client_auth_cert(parse(chain), PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap());
     let name = "server.global.nomad".try_into().unwrap();

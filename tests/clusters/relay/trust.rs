@@ -68,7 +68,7 @@ impl Certificates {
         roots.add(CertificateDer::from_pem_file(self.path("ca.pem")).unwrap()).unwrap();
         let chain = vec![CertificateDer::from_pem_file(self.path(&format!("{stem}.pem"))).unwrap()];
         let key = PrivateKeyDer::from_pem_file(self.path(&format!("{stem}-key.pem"))).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(crate::rig::tls::provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let config = Arc::new(builder.with_client_auth_cert(chain, key).unwrap());
         let peer = Peer::dial_from([127, 0, 0, 7].into(), to).unwrap();

@@ -7,7 +7,7 @@ use rustls::ServerConfig;
 use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::http::Response;
 use crate::rig::issuer::Issuer;
-use crate::rig::tls::{Authority, Identity};
+use crate::rig::tls::{Authority, Identity, provider};
 use crate::rig::{Daemon, Setup, Value, eventually, json};
 
 fn send(consul: &Consul, method: &str, path: &str, body: &Value) -> Response {
@@ -72,7 +72,10 @@ fn a_job_logs_in_through_a_rotation_and_an_outage_of_its_keys() {
 fn keys_are_discovered_over_https_and_a_bad_answer_refuses_the_method() {
     let (daemon, authority) = (Daemon::start(&format!("{LISTEN}[acl]\nenabled = true\n")), Authority::new());
     let Identity { certificate, key, .. } = authority.issue("127.0.0.1", 1);
-    let tls = ServerConfig::builder().with_no_client_auth();
+    let tls = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let tls = tls.with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
     let (root, issuer) = (bootstrap(&daemon), Issuer::start(Some(tls.unwrap().into())));
     let [mut method, rule] = issuer.method();

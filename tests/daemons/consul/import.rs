@@ -19,7 +19,7 @@ use rustls_pki_types::PrivateKeyDer;
 
 use crate::rig::cli::Ran;
 use crate::rig::consul::{Consul, LISTEN};
-use crate::rig::tls::{Authority, Files};
+use crate::rig::tls::{Authority, Files, provider};
 use crate::rig::{Daemon, Value, eventually, json};
 
 const MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
@@ -130,7 +130,7 @@ fn warned(ran: Ran) -> String {
 }
 
 fn entry(key: &str, value: &str) -> Value {
-    json!({ "Key": key, "Flags": u64::MAX, "Value": Some(STANDARD.encode(value)).filter(|_| !value.is_empty()) })
+    json!({ "Key": key, "Flags": u64::MAX, "Value": (!value.is_empty()).then(|| STANDARD.encode(value)) })
 }
 
 fn start() -> (Mock, Daemon, Consul) {
@@ -492,8 +492,11 @@ fn tls_and_credentials_come_from_consuls_variables() {
     fs::write(folder.path().join("token"), "hunter2\n").unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(authority.certificate.der().clone()).unwrap();
-    let config =
-        ServerConfig::builder().with_client_cert_verifier(WebPkiClientVerifier::builder(roots.into()).build().unwrap());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build().unwrap();
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(verifier);
     let key = PrivateKeyDer::try_from(identity.key.serialize_der()).unwrap();
     let mock =
         Mock::start(Some(config.with_single_cert(vec![identity.certificate.der().clone()], key).unwrap().into()));

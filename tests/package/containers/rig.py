@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 IMAGE = "localhost/holdfast"
 SUBNET = "10.89.7"
@@ -15,7 +15,6 @@ SUBNET = "10.89.7"
 GATEWAY = f"{SUBNET}.1"
 BACKEND_PORT = 8080
 
-T = TypeVar("T")
 counts: Counter[str] = Counter()
 
 
@@ -51,7 +50,7 @@ def step(name: str, check: Callable[[], object]) -> bool:
     return True
 
 
-def eventually(check: Callable[[], T], seconds: float = 40) -> T:
+def eventually[T](check: Callable[[], T], seconds: float = 40) -> T:
     """Repeats a check until it raises nothing."""
     end = time.monotonic() + seconds
     while True:

@@ -50,7 +50,7 @@ const USUAL_ARGUMENT_BYTES: usize = 256;
 pub(super) type PlanResult = Result<Plan, Refusal>;
 
 /// The values of a pattern's `:` and `*`.
-pub(super) type Parts<T> = SmallVec<[T; 2]>;
+pub(super) type Parts<T> = SmallVec<T, 2>;
 
 /// A route.
 pub(super) struct Route {

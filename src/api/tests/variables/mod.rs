@@ -13,7 +13,7 @@ use super::super::outcome::{Finish, Outcome, Reply, VarFinish};
 use super::*;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::api::var::read::{LockView, push_metadata, push_var};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::state::ApplyResult;
 use crate::state::var::{Var, VarLock, VarOutcome};
@@ -242,7 +242,7 @@ fn unexpected_apply_results_become_errors() {
         fence: 0,
         wait: Duration::ZERO,
     };
-    for result in [ApplyResult::Done, ApplyResult::Vars(smallvec![])] {
+    for result in [ApplyResult::Done, ApplyResult::Vars(SmallVec::new())] {
         let resolved = Resolved { index: Index(9), result };
         for then in [Finish::VarApply(Box::new(of.clone())), Finish::VarTxn(Box::new([of.clone()]))] {
             let Outcome::Reply(reply) = finish(&then, &resolved, &world.state, &world.ctx) else { panic!() };
@@ -250,8 +250,10 @@ fn unexpected_apply_results_become_errors() {
             assert!(!format!("{then:?}").contains(ID), "{then:?}");
         }
     }
-    let refused =
-        Resolved { index: Index(9), result: ApplyResult::Vars(smallvec![VarOutcome::Refused("no such thing".into())]) };
+    let refused = Resolved {
+        index: Index(9),
+        result: ApplyResult::Vars(SmallVec::from([VarOutcome::Refused("no such thing".into())])),
+    };
     for (then, text) in [
         (Finish::VarApply(Box::new(of.clone())), "no such thing"),
         (Finish::VarTxn(Box::new([of])), "write 1: no such thing"),

@@ -156,8 +156,8 @@ impl World {
 
     fn collect(&mut self, n: u64) {
         let Some(Some(rig)) = self.rigs.get_mut(&n) else { return };
-        let notices: Vec<Notice> = rig.notices.drain(..).collect();
-        let messages: Vec<RaftMessage> = rig.outbox.drain(..).collect();
+        let notices: Vec<Notice> = std::mem::take(&mut rig.notices);
+        let messages: Vec<RaftMessage> = std::mem::take(&mut rig.outbox);
         let (state, digest_at) = (rig.state.clone(), rig.state.index().0);
         for notice in notices {
             match notice {

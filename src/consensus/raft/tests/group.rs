@@ -203,7 +203,7 @@ fn a_proposal_that_outlived_its_leadership_succeeded() {
     // The followers get the entry, and their answers do not come back.
     group.rigs[old].propose([1]);
     group.rigs[old].settle();
-    let messages: Vec<_> = group.rigs[old].outbox.drain(..).collect();
+    let messages = std::mem::take(&mut group.rigs[old].outbox);
     for message in messages {
         let rig = group.rigs.iter_mut().find(|rig| rig.replica.id.0 == message.to).unwrap();
         rig.input(Input::Raft(io::Input::Messages(vec![message])));

@@ -348,6 +348,6 @@ impl Statements {
 
 /// Decodes an `int8[]` from binary format.
 fn numbers_of(bytes: &[u8]) -> Vec<u64> {
-    let items = bytes.get(20..).unwrap_or_default().chunks_exact(12);
-    items.map(|item| item[4..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect()
+    let (items, _) = bytes.get(20..).unwrap_or_default().as_chunks::<12>();
+    items.iter().map(|item| item[4..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect()
 }

@@ -8,7 +8,6 @@ use std::{env, fs};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring::default_provider;
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -18,6 +17,7 @@ use crate::base::service::{Probe, Trust};
 use crate::config::node::NodeConfig;
 use crate::edge::storage::files::read_whole;
 use crate::wire::chain_only::signature_methods;
+use crate::wire::crypto;
 use crate::wire::pem;
 
 /// The bundles of the system's CAs on Debian, Red Hat, SUSE and Alpine. The first that can be read counts.
@@ -111,7 +111,7 @@ fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String>
 }
 
 pub(super) fn config_with(verifier: Arc<dyn ServerCertVerifier>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(crypto::provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     // A resumed session would hide that the certificate has expired.
@@ -132,7 +132,7 @@ impl Authorities {
     fn new(trusted: Vec<CertificateDer<'static>>) -> Option<Arc<Authorities>> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto::provider());
         Some(Arc::new(Authorities { trusted, chain: chain.build().ok()? }))
     }
 }

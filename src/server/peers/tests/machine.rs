@@ -313,8 +313,8 @@ fn all_are_linked_both_ways_within_a_second() {
     let mut net = Net::new(3, 3, 1);
     (0..3).for_each(|n| net.start(n));
     net.run(Duration::from_secs(1));
-    for n in 0..3 {
-        let machine = net.hosts[n].machine.as_ref().unwrap();
+    for (n, host) in net.hosts[..3].iter().enumerate() {
+        let machine = host.machine.as_ref().unwrap();
         assert_eq!(machine.links.usable().len(), 2, "server {n}");
         assert_eq!(machine.links.count(), 4, "server {n}");
     }
@@ -469,7 +469,7 @@ fn moved_servers_reconnect_through_configured_addresses() {
         net.start(n);
     }
     net.run(Duration::from_secs(10));
-    for n in 0..3 {
-        assert_eq!(net.hosts[n].machine.as_ref().unwrap().links.usable().len(), 2, "server {n}");
+    for (n, host) in net.hosts[..3].iter().enumerate() {
+        assert_eq!(host.machine.as_ref().unwrap().links.usable().len(), 2, "server {n}");
     }
 }

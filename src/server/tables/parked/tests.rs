@@ -1,7 +1,7 @@
 //! Tests of the table of parked queries: grouping, waking, and that no change is missed.
 
 use super::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::api::outcome::{Outcome, Reply};
 use crate::api::{Access, Weight};
@@ -66,7 +66,7 @@ fn leave_returns_the_moved_waiter_and_empties_the_tables() {
 }
 
 fn var(namespace: &str, path: &str) -> Touched {
-    Touched { vars: smallvec![(namespace.into(), path.into())], ..Touched::default() }
+    Touched { vars: SmallVec::from([(namespace.into(), path.into())]), ..Touched::default() }
 }
 
 // R1.87: per path and per prefix.

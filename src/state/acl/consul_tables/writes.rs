@@ -104,7 +104,7 @@ impl ConsulTables {
     /// Replaces the secrets of tokens with digests.
     pub(in crate::state::acl) fn convert_secrets(&mut self, conversion: &mut Conversion) {
         self.tokens.rewrite(|accessor, token| {
-            let stored = Some(&token.body.secret_id).filter(|_| !token.is_anonymous())?;
+            let stored = (!token.is_anonymous()).then_some(&token.body.secret_id)?;
             let secret_id = conversion.digest(stored, Some(Holder::Token(accessor)))?;
             Some(TokenRow { body: ConsulToken { secret_id, ..token.body.clone() }, ..token.clone() })
         });

@@ -401,7 +401,7 @@ impl State {
     }
 
     fn write_with_versions(&mut self, at: EntryPosition, ops: &[VarOp], terms: &VersionTerms) -> Applied {
-        let before: SmallVec<[_; 1]> = ops.iter().map(|op| self.var(&op.namespace, &op.path).cloned()).collect();
+        let before: SmallVec<_, 1> = ops.iter().map(|op| self.var(&op.namespace, &op.path).cloned()).collect();
         let applied = self.vars.write_all(at, ops);
         if !applied.result.is_refusal() {
             for (op, old) in ops.iter().zip(before) {

@@ -42,7 +42,7 @@ impl Instance {
     /// request is dropped if too many are unanswered.
     pub(super) fn cancel(self: &Arc<Instance>, request: impl FnOnce() + Send + 'static) {
         let reserve = |count| (count < CANCELS_MAX).then_some(count + 1);
-        if self.cancels.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
+        if self.cancels.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
             return;
         }
         let (instance, (running, ended)) = (Arc::clone(self), mpsc::channel::<()>());

@@ -10,6 +10,7 @@ use rustls_pki_types::PrivateKeyDer;
 
 use super::*;
 use crate::config::{Config, Overrides};
+use crate::wire::crypto;
 
 /// A timeout that no test reaches.
 const LONG: Duration = Duration::from_secs(60);
@@ -229,7 +230,7 @@ fn an_https_probe_verifies_the_certificate() {
         (&expired, Some(&expired), "", "the certificate has expired"),
         (&expired, None, "tls_skip_verify = true", "passes"),
     ] {
-        let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ServerConfig::builder_with_provider(crypto::provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let server =
             builder.with_single_cert(vec![shown.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::host::Host;
 use crate::base::service::{HttpOptions, Trust};
+use crate::wire::crypto;
 
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
@@ -70,7 +71,7 @@ impl Site {
 fn tls_server(protocols: &[&str]) -> ServerConnection {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(["shop".to_owned()]).unwrap().self_signed(&key).unwrap();
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(crypto::provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let mut config = builder.with_single_cert(vec![certificate.der().clone()], key).unwrap();

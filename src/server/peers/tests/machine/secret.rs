@@ -8,9 +8,9 @@ use super::*;
 fn cluster_without_secret(seed: u64) -> Net {
     let mut net = Net::new(4, 3, seed);
     let ids: Vec<String> = (0..3).map(id_of).collect();
-    for n in 0..3 {
-        net.hosts[n].file.cluster_id = cluster_id_of(&ids);
-        net.hosts[n].voters = Some((0..3).map(|n| ReplicaId(100 + n)).collect());
+    for host in &mut net.hosts[..3] {
+        host.file.cluster_id = cluster_id_of(&ids);
+        host.voters = Some((0..3).map(|n| ReplicaId(100 + n)).collect());
     }
     net
 }

@@ -116,12 +116,20 @@ pub(crate) fn enrolment_id_of(key: &Fingerprint) -> String {
     hex::encode(&key[..16])
 }
 
+/// Generates a key on P-256, which is the only curve that servers enrol.
+///
+/// # Errors
+/// The system's random number generator failed.
+pub(crate) fn new_key_pair() -> Result<KeyPair, String> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())
+}
+
 /// Generates a private key, and returns it as PEM.
 ///
 /// # Errors
 /// The system's random number generator failed.
 pub(crate) fn new_key() -> Result<String, String> {
-    KeyPair::generate().map(|key| key.serialize_pem()).map_err(|error| error.to_string())
+    new_key_pair().map(|key| key.serialize_pem())
 }
 
 /// Parses a private key that [`new_key`] has made.

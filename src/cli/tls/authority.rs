@@ -19,7 +19,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 use crate::base::time::WallTime;
 use crate::edge::sys::entropy;
 use crate::edge::tls::expiry::DAY_SECONDS;
-use crate::wire::certificate::{Validity, since_1970, template};
+use crate::wire::certificate::{Validity, new_key_pair, since_1970, template};
 use crate::wire::pem::{self, PemError};
 
 /// Backdating of the validity period, for hosts whose clock is behind just after boot.
@@ -98,7 +98,7 @@ pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Iss
     // The CA signs certificates of servers and clients, never of other authorities.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().map_err(|error| error.to_string())?;
+    let key = new_key_pair()?;
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), names: vec![name.to_owned()], ends })
 }
@@ -157,7 +157,7 @@ impl Authority {
             Role::Cli | Role::RelayClient => vec![ExtendedKeyUsagePurpose::ClientAuth],
             Role::RelayListener => vec![ExtendedKeyUsagePurpose::ServerAuth],
         };
-        let key = KeyPair::generate().map_err(|error| error.to_string())?;
+        let key = new_key_pair()?;
         let names = params.subject_alt_names.iter().map(shown).collect();
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| error.to_string())?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), names, ends })

@@ -330,14 +330,14 @@ fn value(stream: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// Writes a CA to `ca.pem` in `folder`, and for each name a certificate `<name>.pem` and its key `<name>-key.pem`.
 pub(crate) fn certificates(folder: &Path, names: &[&str]) {
-    let ca_key = KeyPair::generate().unwrap();
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_certificate = ca.self_signed(&ca_key).unwrap();
     fs::write(folder.join("ca.pem"), ca_certificate.pem()).unwrap();
     let issuer = Issuer::new(ca, ca_key);
     for name in names {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = CertificateParams::new(vec![(*name).to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
         fs::write(folder.join(format!("{name}.pem")), certificate.pem()).unwrap();
         fs::write(folder.join(format!("{name}-key.pem")), key.serialize_pem()).unwrap();

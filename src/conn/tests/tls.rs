@@ -16,7 +16,7 @@ type Issuer = CertifiedIssuer<'static, KeyPair>;
 fn authority() -> Issuer {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap()
 }
 
 struct Identity(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -24,7 +24,7 @@ struct Identity(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn identity(issuer: &Issuer, common: &str, name: &str) -> Identity {
     let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, common);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&key, issuer).unwrap();
     Identity(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
 }
@@ -389,7 +389,8 @@ fn connections_are_counted_by_one_name_of_a_certificate() {
         if let Some(common) = common {
             params.distinguished_name.push(DnType::CommonName, common);
         }
-        let certificate = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+        let certificate =
+            params.signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &issuer).unwrap();
         let held = crate::conn::tls::PeerCertificate::from_chain(vec![certificate.der().to_vec()]);
         held.counted_name.map(|name| name.to_string())
     };

@@ -14,7 +14,7 @@ const RSA1024: &str = include_str!("samples/rsa1024.pem");
 fn authority(name: &str) -> (String, Vec<u8>) {
     let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let made = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let made = params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
     (made.pem(), made.der().to_vec())
 }
 
@@ -63,8 +63,11 @@ fn spoilt(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn a_key_is_read_wherever_its_line_breaks_went() {
-    let made =
-        [KeyPair::generate(), KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384), KeyPair::generate_for(&PKCS_ED25519)];
+    let made = [
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+        KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384),
+        KeyPair::generate_for(&PKCS_ED25519),
+    ];
     for key in made.map(Result::unwrap) {
         for (how, bytes) in spoilt(&key.serialize_pem()) {
             let read = private_key(&bytes).unwrap_or_else(|error| panic!("{how}: {error}"));
@@ -112,7 +115,10 @@ fn a_bundle_never_loses_an_authority() {
         (format!("{one}{P521}"), "certificate 2 has a key of a kind that cannot be verified: ECDSA on P-521"),
         (format!("{RSA1024}{one}"), "certificate 1 has a key of a kind that cannot be verified: RSA of 1024 bits"),
         (String::new(), "no certificate in it"),
-        (KeyPair::generate().unwrap().serialize_pem(), "no certificate in it, but: PRIVATE KEY"),
+        (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+            "no certificate in it, but: PRIVATE KEY",
+        ),
     ] {
         let error = authorities(text.as_bytes()).unwrap_err();
         assert!(error.cause().contains(message) && !error.remedy.is_empty(), "{message}: {error}");
@@ -125,7 +131,7 @@ fn a_bundle_never_loses_an_authority() {
 
 #[test]
 fn other_formats_are_refused_with_a_conversion_command() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let (pem, certificate) = authority("one");
     let (one, octets) = (der(0x02, &[&[1]]), der(0x04, &[&[7; 40]]));
     let id = der(0x06, &[&[0x2a, 0x86, 0x48]]);
@@ -167,7 +173,7 @@ fn pieces(pem: &str) -> Vec<String> {
 
 #[test]
 fn errors_never_quote_a_damaged_key() {
-    let pem = KeyPair::generate().unwrap().serialize_pem();
+    let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let body = pem.lines().nth(1).unwrap().to_owned();
     let mut spoilt: Vec<Vec<u8>> = [
         pem.replace("-----END PRIVATE KEY-----", ""),
@@ -209,7 +215,7 @@ fn errors_never_quote_a_damaged_key() {
 
 #[test]
 fn a_key_in_the_place_of_its_files_name_is_not_repeated() {
-    let pem = KeyPair::generate().unwrap().serialize_pem();
+    let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let error = unread(Path::new(&pem), &io::ErrorKind::InvalidFilename.into());
     let message = error.in_file(Path::new(&pem));
     assert!(

@@ -523,12 +523,12 @@ fn slow_peers_are_closed_and_use_bounded_resources() {
 
 /// Writes a CA and a server certificate to `folder`, and returns the configuration that uses them.
 fn tls_config(folder: &std::path::Path) -> String {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let ca = params.self_signed(&key).unwrap();
     let issuer = rcgen::Issuer::new(params, key);
-    let server_key = rcgen::KeyPair::generate().unwrap();
+    let server_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let names = vec!["server.global.nomad".to_owned(), "localhost".to_owned()];
     let certificate = rcgen::CertificateParams::new(names).unwrap().signed_by(&server_key, &issuer).unwrap();
     for (name, text) in [("ca.pem", ca.pem()), ("cert.pem", certificate.pem()), ("key.pem", server_key.serialize_pem())]

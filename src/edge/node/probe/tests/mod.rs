@@ -204,7 +204,7 @@ fn configured_headers_replace_the_default_ones() {
 
 #[test]
 fn an_https_probe_verifies_the_certificate() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let params = |common_name: &str, name: Option<&str>, until: i32| {
         let mut params = rcgen::CertificateParams::new(Vec::from_iter(name.map(str::to_owned))).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, common_name);

@@ -69,7 +69,7 @@ impl Site {
 
 /// Returns the server's side of a TLS connection, with a self-signed certificate.
 fn tls_server(protocols: &[&str]) -> ServerConnection {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = rcgen::CertificateParams::new(["shop".to_owned()]).unwrap().self_signed(&key).unwrap();
     let builder = ServerConfig::builder_with_provider(crypto::provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

@@ -131,8 +131,9 @@ func TestConsulOptionsOfAllRequests(t *testing.T) {
 	c.refused(err, 400, "namespaces")
 	c.equal("after refusals", c.get("k"), stored)
 
-	_, _, err = c.Coordinate().Nodes(nil)
-	c.refused(err, 501, "not served")
+	coordinates, _, err := c.Coordinate().Nodes(nil)
+	c.check(err)
+	c.equal("coordinates", len(coordinates), 0)
 	_, _, err = c.PreparedQuery().List(nil)
 	c.refused(err, 501, "not served")
 	c.refused(c.Agent().ServiceRegister(&consul.AgentServiceRegistration{Name: "vault"}), 501, "--agent")

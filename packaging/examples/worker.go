@@ -12,18 +12,23 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log"
 	"net/http"
 	"os"
 	"os/signal"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 )
 
-const ttl = 15 * time.Second
+// Once the lock has expired, nobody gets it for the delay. A step of your work must take less time than that. Only the
+// fence protects against a longer pause of this machine.
+const ttl, delay = 15 * time.Second, 15 * time.Second
 
 type variable struct {
 	Items map[string]string `json:",omitempty"`
@@ -32,12 +37,9 @@ type variable struct {
 	index string
 }
 
-type lock struct {
-	ID  string `json:",omitempty"`
-	TTL string `json:",omitempty"`
-}
+type lock struct{ ID, TTL, LockDelay string }
 
-// The newest versions of the variables that are followed.
+// The newest versions of the variables that are followed, or nil while they do not exist.
 var settings, secret atomic.Pointer[variable]
 
 // call returns the status and the variable of a response. The status is 0 if there was none.
@@ -56,7 +58,7 @@ func call(ctx context.Context, limit time.Duration, method, path string, body va
 	if err != nil {
 		log.Fatal(err)
 	}
-	request.Header.Set("X-Nomad-Token", os.Getenv("HOLDFAST_TOKEN"))
+	request.Header.Set("X-Nomad-Token", strings.TrimSpace(os.Getenv("HOLDFAST_TOKEN")))
 	response, err := http.DefaultClient.Do(request)
 	if err == nil {
 		defer response.Body.Close()
@@ -70,7 +72,8 @@ func call(ctx context.Context, limit time.Duration, method, path string, body va
 		return 0, variable{}
 	}
 	if status != 200 && status != 409 {
-		log.Printf("%s %s: status %d", method, path, status)
+		reason, _ := io.ReadAll(io.LimitReader(response.Body, 200))
+		log.Printf("%s %s: %d %s", method, path, status, reason)
 	}
 	return status, got
 }
@@ -89,6 +92,9 @@ func follow(ctx context.Context, name string, into *atomic.Pointer[variable]) {
 	for index := "0"; ctx.Err() == nil; {
 		if status, got := call(ctx, 75*time.Second, "GET", name+"?wait=1m&index="+index, variable{}); status == 200 {
 			into.Store(&got)
+			index = got.index
+		} else if status == 404 && got.index != "" {
+			into.Store(nil)
 			index = got.index
 		} else {
 			index = "0"
@@ -120,28 +126,36 @@ func renew(ctx context.Context, held variable, deadline time.Time, stop func()) 
 // work stands for your work. The fence makes the servers refuse its result once a later holder has written one.
 func work(ctx context.Context, fence uint64) {
 	for {
+		settings, secret := settings.Load(), secret.Load()
+		if settings == nil || secret == nil {
+			return
+		}
 		result := variable{Items: map[string]string{
-			"greeting":        settings.Load().Items["greeting"],
-			"password_length": fmt.Sprint(len(secret.Load().Items["password"])),
+			"greeting":        settings.Items["greeting"],
+			"password_length": fmt.Sprint(len(secret.Items["password"])),
 			"fence":           fmt.Sprint(fence),
 		}}
 		status, _ := call(ctx, ttl/3, "PUT", fmt.Sprint("result?fence=", fence), result)
-		if status == 409 || !sleep(ctx, time.Second) {
+		if status == 403 || status == 409 || !sleep(ctx, time.Second) {
 			return
 		}
 	}
 }
 
-// lead waits for the lock, and works until it is lost.
+// lead waits for the lock, and works until it is lost or a variable is deleted.
 func lead(ctx context.Context) {
 	host, _ := os.Hostname()
 	path := "lock?lock-acquire&keep-items&wait=1m&owner=" + host
-	status, got := call(ctx, 75*time.Second, "PUT", path, variable{Lock: &lock{TTL: ttl.String()}})
-	if status != 200 {
-		return
-	}
-	held := variable{Lock: &lock{ID: got.Lock.ID}}
+	// With an ID of its own, a caller keeps its place in the queue, and can repeat a request whose response was lost.
+	held := variable{Lock: &lock{rand.Text(), ttl.String(), delay.String()}}
 	defer call(context.Background(), ttl/3, "PUT", "lock?lock-release", held)
+	fmt.Println("waiting for the lock")
+	status, got := call(ctx, 75*time.Second, "PUT", path, held)
+	for ; status != 200; status, got = call(ctx, 75*time.Second, "PUT", path, held) {
+		if !sleep(ctx, time.Second) {
+			return
+		}
+	}
 	// Nothing says when during the wait the lock was granted, so a renewal starts the clock.
 	sent := time.Now()
 	if status, _ := call(ctx, ttl/3, "PUT", "lock?lock-renew", held); status != 200 {
@@ -156,6 +170,9 @@ func lead(ctx context.Context) {
 }
 
 func main() {
+	if len(os.Args) != 2 {
+		log.Fatal("usage: worker PREFIX")
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	go follow(ctx, "settings", &settings)

@@ -8,6 +8,7 @@ The token must read and write the variables below app/. HOLDFAST_HTTP_ADDR names
 not at http://127.0.0.1:4646. The agent hides the loss of a server.
 """
 
+import contextlib
 import http.client
 import json
 import os
@@ -18,11 +19,17 @@ import threading
 import time
 import urllib.error
 import urllib.request
+import uuid
 from typing import Any
 
 API = os.environ.get("HOLDFAST_HTTP_ADDR", "http://127.0.0.1:4646")
-PREFIX = sys.argv[1]
-TTL = 15
+PREFIX = sys.argv[1] if len(sys.argv) == 2 else sys.exit("usage: worker.py PREFIX")
+TOKEN = os.environ.get("HOLDFAST_TOKEN", "").strip()
+# Once the lock has expired, nobody gets it for DELAY seconds. A step of your work must take less time than that. Only
+# the fence protects against a longer pause of this machine.
+TTL, DELAY = 15, 15
+# The agent is local, and a proxy must not see the token.
+opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The newest items of each variable that is followed.
 items: dict[str, dict[str, str]] = {}
 
@@ -30,17 +37,18 @@ items: dict[str, dict[str, str]] = {}
 def call(method: str, path: str, body: object = None, timeout: float = 5) -> tuple[int, Any, str]:
     """Returns the status, the JSON and the index of a response. The status is 0 if there was none."""
     data = None if body is None else json.dumps(body).encode()
-    headers = {"X-Nomad-Token": os.environ.get("HOLDFAST_TOKEN", "")}
-    request = urllib.request.Request(f"{API}/v1/var/{PREFIX}/{path}", data, headers, method=method)
+    request = urllib.request.Request(f"{API}/v1/var/{PREFIX}/{path}", data, {"X-Nomad-Token": TOKEN}, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=timeout) as response:
+        with opener.open(request, timeout=timeout) as response:
             return response.status, json.load(response), response.headers.get("X-Nomad-Index", "0")
     except urllib.error.HTTPError as error:
         if error.code != 409:
-            print(f"{method} {path}: status {error.code}", file=sys.stderr)
-        return error.code, None, "0"
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                print(f"{method} {path}: {error.code}", error.read(200).decode(errors="replace"), file=sys.stderr)
+        return error.code, None, error.headers.get("X-Nomad-Index", "0")
     except (OSError, ValueError, http.client.HTTPException) as error:
-        print(f"{method} {path}: {error}", file=sys.stderr)
+        # The text of a ValueError can quote the token.
+        print(f"{method} {path}: {error if isinstance(error, OSError) else type(error).__name__}", file=sys.stderr)
         return 0, None, "0"
 
 
@@ -51,7 +59,10 @@ def follow(name: str) -> None:
         status, variable, index = call("GET", f"{name}?index={index}&wait=1m", timeout=75)
         if status == 200:
             items[name] = variable.get("Items") or {}
+        elif status == 404 and index != "0":
+            items.pop(name, None)
         else:
+            index = "0"
             time.sleep(1)
 
 
@@ -69,28 +80,30 @@ def renew(lock: object, deadline: float, ended: threading.Event) -> None:
 
 def work(fence: int, ended: threading.Event) -> None:
     """Stands for your work. The fence makes the servers refuse its result once a later holder has written one."""
-    while not ended.is_set():
-        greeting, password = items["settings"].get("greeting", ""), items["secret"].get("password", "")
+    while not ended.is_set() and len(known := items.copy()) == 2:
+        greeting, password = known["settings"].get("greeting", ""), known["secret"].get("password", "")
         result = {"greeting": greeting, "password_length": str(len(password)), "fence": str(fence)}
-        if call("PUT", f"result?fence={fence}", {"Items": result})[0] == 409:
+        if call("PUT", f"result?fence={fence}", {"Items": result})[0] in (403, 409):
             return
         ended.wait(1)
 
 
 def lead() -> None:
-    """Waits for the lock, and works until it is lost."""
-    path = f"lock?lock-acquire&keep-items&wait=1m&owner={socket.gethostname()}"
-    status, variable, _ = call("PUT", path, {"Lock": {"TTL": f"{TTL}s"}}, timeout=75)
-    if status != 200:
-        return
-    lock, ended = {"Lock": {"ID": variable["Lock"]["ID"]}}, threading.Event()
+    """Waits for the lock, and works until it is lost or a variable is deleted."""
+    # With an ID of its own, a caller keeps its place in the queue, and can repeat a request whose response was lost.
+    lock = {"Lock": {"ID": str(uuid.uuid4()), "TTL": f"{TTL}s", "LockDelay": f"{DELAY}s"}}
+    path, ended = f"lock?lock-acquire&keep-items&wait=1m&owner={socket.gethostname()}", threading.Event()
     try:
+        print("waiting for the lock", flush=True)
+        while (response := call("PUT", path, lock, timeout=75))[0] != 200:
+            time.sleep(1)
+        fence = response[1]["Fence"]
         # Nothing says when during the wait the lock was granted, so a renewal starts the clock.
         sent = time.monotonic()
         if call("PUT", "lock?lock-renew", lock)[0] == 200:
             threading.Thread(target=renew, args=(lock, sent + TTL, ended), daemon=True).start()
-            print(f"working with fence {variable['Fence']}", flush=True)
-            work(variable["Fence"], ended)
+            print(f"working with fence {fence}", flush=True)
+            work(fence, ended)
             print("stopped working", flush=True)
     finally:
         ended.set()

@@ -12,8 +12,8 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::base::secret;
-use crate::wire::chain_only::ChainOnly;
 use crate::wire::crypto;
+use crate::wire::crypto::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
 /// The PEM files that [`load_tls`] reads.

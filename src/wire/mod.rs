@@ -10,7 +10,6 @@ pub mod body;
 pub(crate) mod caller;
 #[cfg(feature = "core")]
 pub(crate) mod certificate;
-pub(crate) mod chain_only;
 pub mod class;
 pub(crate) mod crypto;
 #[cfg(feature = "core")]

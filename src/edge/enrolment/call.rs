@@ -20,8 +20,8 @@ use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
 use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request, sponsorship};
-use crate::wire::chain_only::signature_methods;
 use crate::wire::class::{ErrorKind, split_status, without_hops};
+use crate::wire::crypto::chain_only::signature_methods;
 use crate::wire::crypto::provider;
 use crate::wire::enrolment::{
     EnrolRequest, EnrolResponse, IssuedCertificate, LeaveRequest, LeaveResponse, RenewRequest, TOO_EARLY,

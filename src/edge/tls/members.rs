@@ -12,7 +12,7 @@ use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::wire::chain_only::signature_methods;
+use crate::wire::crypto::chain_only::signature_methods;
 
 /// Returns whether a certificate is valid for client authentication: it lists that use, or restricts none.
 pub(super) fn may_dial(certificate: &CertificateDer<'_>) -> bool {

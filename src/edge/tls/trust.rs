@@ -10,7 +10,7 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 
-use crate::wire::chain_only::{ChainOnly, signature_methods};
+use crate::wire::crypto::chain_only::{ChainOnly, signature_methods};
 use crate::wire::crypto::provider;
 
 use super::lists;

@@ -12,7 +12,7 @@ use rustls::{DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::conn::tls::ExpiryWaiver;
-use crate::wire::chain_only::signature_methods;
+use crate::wire::crypto::chain_only::signature_methods;
 
 /// A verifier that overlooks the expiry of a server's certificate while the waiver is granted.
 #[derive(Debug)]

@@ -16,8 +16,8 @@ use crate::base::secret;
 use crate::base::service::{Probe, Trust};
 use crate::config::node::NodeConfig;
 use crate::edge::storage::files::read_whole;
-use crate::wire::chain_only::signature_methods;
 use crate::wire::crypto;
+use crate::wire::crypto::chain_only::signature_methods;
 use crate::wire::pem;
 
 /// The bundles of the system's CAs on Debian, Red Hat, SUSE and Alpine. The first that can be read counts.

@@ -1,5 +1,7 @@
 //! The cryptography that every TLS connection uses.
 
+pub(crate) mod chain_only;
+
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;

@@ -23,7 +23,7 @@ macro_rules! signature_methods {
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $tls12(message, certificate, signed, &$crate::wire::chain_only::algorithms())
+            $tls12(message, certificate, signed, &$crate::wire::crypto::chain_only::algorithms())
         }
 
         fn verify_tls13_signature(
@@ -32,11 +32,11 @@ macro_rules! signature_methods {
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $tls13(message, certificate, signed, &$crate::wire::chain_only::algorithms())
+            $tls13(message, certificate, signed, &$crate::wire::crypto::chain_only::algorithms())
         }
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            [$crate::wire::chain_only::algorithms().supported_schemes(), $further_schemes.into()].concat()
+            [$crate::wire::crypto::chain_only::algorithms().supported_schemes(), $further_schemes.into()].concat()
         }
     };
 }
@@ -45,7 +45,7 @@ pub(crate) use signature_methods;
 
 /// Returns the signature algorithms that `ring` can verify.
 pub(crate) fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
-    super::crypto::provider().signature_verification_algorithms
+    super::provider().signature_verification_algorithms
 }
 
 /// A server certificate verifier that checks everything except the name.

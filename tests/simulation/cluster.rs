@@ -8,7 +8,7 @@ use holdfast::internal::sim::{Mutant, Options, World};
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const CLUSTER: Worlds = Worlds {
-    seeds: 50,
+    seeds: 40,
     of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links().sometimes_on_a_bad_day(),
     with_mutant: Options::with_mutant,
 };

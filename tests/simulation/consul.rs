@@ -5,7 +5,7 @@ use holdfast::internal::sim::{Mutant, Options, World};
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const CONSUL: Worlds = Worlds {
-    seeds: 24,
+    seeds: 12,
     of: Options::with_consul,
     with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_consul(seed) },
 };

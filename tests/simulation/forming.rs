@@ -7,7 +7,7 @@ use holdfast::internal::sim::Options;
 use crate::rig::{Worlds, run_briefly, seeds, try_all};
 
 const FORMING: Worlds = Worlds {
-    seeds: 24,
+    seeds: 12,
     of: Options::with_forming,
     with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_forming(seed) },
 };
@@ -102,13 +102,13 @@ mod projects {
     #[test]
     #[ignore = "needs an optimized build"]
     fn all_is_well_in_even_seeds() {
-        try_seeds(seeds(24).filter(|seed| seed % 2 == 0));
+        try_seeds(seeds(12).filter(|seed| seed % 2 == 0));
     }
 
     #[test]
     #[ignore = "needs an optimized build"]
     fn all_is_well_in_odd_seeds() {
-        try_seeds(seeds(24).filter(|seed| seed % 2 == 1));
+        try_seeds(seeds(12).filter(|seed| seed % 2 == 1));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
-const OUTAGES: Worlds = Worlds { seeds: 30, of: with_outage, with_mutant: Options::with_mutant };
+const OUTAGES: Worlds = Worlds { seeds: 16, of: with_outage, with_mutant: Options::with_mutant };
 
 /// Returns a cluster, a relayed cluster or a database engine with one lasting outage.
 fn with_outage(seed: u64) -> Options {

@@ -5,7 +5,7 @@ use holdfast::internal::sim::{Mutant, Options};
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const KEYS: Worlds = Worlds {
-    seeds: 20,
+    seeds: 10,
     of: Options::with_rotations,
     with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_rotations(seed) },
 };

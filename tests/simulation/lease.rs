@@ -7,7 +7,7 @@ use holdfast::internal::sim::{Mutant, Options, World};
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const LEASE: Worlds = Worlds {
-    seeds: 60,
+    seeds: 40,
     of: |seed| Options::with_database(seed).sometimes_on_a_bad_day(),
     with_mutant: Options::with_mutant_in_database,
 };

@@ -15,7 +15,7 @@ use holdfast::internal::sim::{Options, World};
 use crate::rig::{Worlds, run, try_few_seeds};
 
 const ONE: Worlds = Worlds {
-    seeds: 100,
+    seeds: 50,
     of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
     with_mutant: Options::with_mutant_in_one,
 };

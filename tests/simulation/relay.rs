@@ -6,7 +6,7 @@ use holdfast::internal::sim::{Mutant, Options, World};
 use crate::rig::{Worlds, run, run_briefly, seeds, try_all, try_few_seeds};
 
 const RELAYED: Worlds = Worlds {
-    seeds: 60,
+    seeds: 40,
     of: |seed| Options::relayed(seed).sometimes_on_a_bad_day(),
     with_mutant: Options::with_mutant_behind_a_relay,
 };

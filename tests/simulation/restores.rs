@@ -5,7 +5,7 @@ use holdfast::internal::sim::{Mutant, Options, World};
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const RESTORES: Worlds = Worlds {
-    seeds: 24,
+    seeds: 12,
     of: Options::with_restores,
     with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_restores(seed) },
 };

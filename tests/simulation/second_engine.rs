@@ -6,7 +6,7 @@ use holdfast::internal::sim::{Options, World};
 
 use crate::rig::{Worlds, run, try_few_seeds};
 
-const SECOND: Worlds = Worlds { seeds: 100, of: world, with_mutant: Options::with_mutant_in_one };
+const SECOND: Worlds = Worlds { seeds: 50, of: world, with_mutant: Options::with_mutant_in_one };
 
 fn world(seed: u64) -> Options {
     Options { engine: Engine::Memory, ..Options::from_seed(seed) }

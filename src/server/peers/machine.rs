@@ -519,8 +519,8 @@ impl PeerMachine {
         self.step_if_waiting(now);
         if self.bootstrap.is_waiting() && self.waiting_at <= now {
             self.waiting_at = now + SAME_LINE;
-            let missing = match self.asking.has_seen_cluster(now) {
-                true => "a server in cluster.join has a cluster, and this one waits to be admitted there".to_owned(),
+            let missing = match self.knows_cluster(now) {
+                true => "another server has a cluster, and this one waits to reach it and to be admitted".to_owned(),
                 false => self.bootstrap.missing(&self.peer_table, &self.links.unanswered()),
             };
             self.actions.push_back(PeerAction::Waits(missing));

@@ -1,7 +1,7 @@
 //! Decides which cluster a server without one may join, and when it may found one.
 //!
 //! A server joins only a cluster that its configuration leads to, or whose configuration leads to it. It founds one only
-//! if no server that it names has one.
+//! if no such server has one.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::server::io::Settings;
 use crate::wire::raft::Hello;
 
 use crate::server::peers::machine::PeerMachine;
+use crate::server::peers::table::Peer;
 
 /// Time after which a server no longer waits for the named servers that have not answered.
 const ASK_FOR: Duration = Duration::from_secs(5);
-/// Time for which a named server's cluster keeps this one from founding. It exceeds the longest delay between two dials.
+/// Time for which another server's cluster keeps this one from founding. It exceeds the longest delay between two dials.
 const SEEN_FOR: Duration = Duration::from_secs(75);
 
 /// The progress of a server in asking those that it names.
@@ -39,11 +40,6 @@ impl Asking {
             has_consul_membership: settings.like_consul.has_consul_membership,
         }
     }
-
-    /// Whether a named server has a cluster, even if it does not admit this one.
-    pub(in crate::server::peers) fn has_seen_cluster(&self, now: Instant) -> bool {
-        self.cluster_seen_at.is_some_and(|at| now.since(at) < SEEN_FOR)
-    }
 }
 
 impl PeerMachine {
@@ -56,9 +52,16 @@ impl PeerMachine {
         }
     }
 
+    /// Whether a server has lately shown that there is a cluster to join. That is a named server, even if it does not admit
+    /// this one, or an admitted one. Its link may go in either direction, as for `Links::has_asked_all`.
+    pub(in crate::server::peers) fn knows_cluster(&self, now: Instant) -> bool {
+        let has_cluster = |peer: &&Peer| peer.hello.as_ref().is_some_and(|hello| !hello.cluster_id.is_empty());
+        let heard = self.peer_table.peers().map(|(_, peer)| peer).filter(has_cluster).filter_map(|peer| peer.heard);
+        heard.chain(self.asking.cluster_seen_at).any(|at| now.since(at) < SEEN_FOR)
+    }
+
     pub(in crate::server::peers) fn may_found(&self, now: Instant) -> bool {
-        !self.asking.has_seen_cluster(now)
-            && (self.asking.until.is_none_or(|at| at <= now) || self.links.has_asked_all())
+        !self.knows_cluster(now) && (self.asking.until.is_none_or(|at| at <= now) || self.links.has_asked_all())
     }
 
     /// Whether a link may tell this server which cluster to join. The other end of a link that rests only on a remembered

@@ -49,6 +49,8 @@ struct Net {
     ends: BTreeMap<u64, (usize, Arc<str>, usize)>,
     /// Pairs that cannot talk.
     cut: BTreeSet<(usize, usize)>,
+    /// A server whose own dials fail, while the others reach it.
+    cannot_dial: Option<usize>,
     /// Dials of a hundred that fail.
     loss: u64,
 }
@@ -86,6 +88,7 @@ impl Net {
             conns: 0,
             ends: BTreeMap::new(),
             cut: BTreeSet::new(),
+            cannot_dial: None,
             loss: 0,
         }
     }
@@ -212,7 +215,7 @@ impl Net {
                     return;
                 }
                 let now = self.now;
-                let lost = self.rng.below(100) < self.loss;
+                let lost = self.rng.below(100) < self.loss || self.cannot_dial == Some(whose);
                 if lost || self.is_cut(whose, to) || self.hosts[to].machine.is_none() {
                     let machine = self.hosts[whose].machine.as_mut().unwrap();
                     machine.on_dial_failed(now, &address, "connection refused");

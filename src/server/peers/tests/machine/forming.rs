@@ -129,6 +129,28 @@ fn fewer_than_twice_the_expected_servers_found_one_cluster_whatever_fails() {
 }
 
 #[test]
+fn an_empty_server_founds_nothing_while_members_dial_it_first() {
+    for blocked_seconds in [4, 200] {
+        let mut net = founded(Admit::All, None);
+        for n in 0..3 {
+            net.hosts[n].settings.join = (0..4).map(address_of).collect();
+            net.restart_with(n, Admit::All, None);
+        }
+        let late = &mut net.hosts[LATE].settings;
+        (late.bootstrap_expect, late.join) = (1, (0..4).map(address_of).collect());
+        net.cannot_dial = Some(LATE);
+        net.start(LATE);
+        net.lead(0, Duration::from_secs(blocked_seconds));
+        let late = &net.hosts[LATE];
+        assert!(late.file.founders.is_empty(), "{:#?}", late.lines);
+        assert!(late.lines.iter().any(|line| line.contains("has a cluster")), "{:#?}", late.lines);
+        net.cannot_dial = None;
+        net.lead(0, Duration::from_secs(10));
+        assert_eq!(net.hosts[LATE].file.cluster_id, net.hosts[0].file.cluster_id);
+    }
+}
+
+#[test]
 fn servers_that_all_expect_nothing_found_nothing_and_say_why() {
     let mut net = star(3, 0, 0, 1);
     (0..3).for_each(|n| net.start(n));

@@ -50,8 +50,8 @@ type Reply = Box<dyn Fn(NodeInput) -> bool + Send>;
 
 /// Handle to the probing thread, which ends when this is dropped.
 pub(super) struct Prober {
-    /// `None` only while this is dropped.
-    requests: Option<Sender<Attempt>>,
+    /// `None` only while this is dropped. The attempts are boxed, because a channel takes the memory of all its slots at once.
+    requests: Option<Sender<Box<Attempt>>>,
     cancels: Sender<u64>,
     waker: Arc<Waker>,
 }
@@ -99,7 +99,7 @@ impl Prober {
         timeout: Duration,
         tls: Option<Arc<ClientConfig>>,
     ) -> Result<(), String> {
-        let attempt = Attempt::new(ticket, &probe, timeout, tls)?;
+        let attempt = Box::new(Attempt::new(ticket, &probe, timeout, tls)?);
         self.requests.as_ref().and_then(|requests| requests.try_send(attempt).ok()).ok_or(TOO_MANY)?;
         // Waking fails only if the thread has ended, which the next request notices.
         let _ = self.waker.wake();
@@ -122,7 +122,7 @@ impl Drop for Prober {
 /// The state of the probing thread.
 struct Driver {
     poll: Poll,
-    requests: Receiver<Attempt>,
+    requests: Receiver<Box<Attempt>>,
     cancelled: Receiver<u64>,
     reply: Reply,
     attempts: BTreeMap<Token, Attempt>,
@@ -160,7 +160,7 @@ impl Driver {
     fn take_requests(&mut self, due: &mut BTreeSet<Token>) -> bool {
         loop {
             let attempt = match self.requests.try_recv() {
-                Ok(attempt) => attempt,
+                Ok(attempt) => *attempt,
                 Err(error) => return error == TryRecvError::Empty,
             };
             self.last_token = self.last_token.wrapping_add(1).max(1);

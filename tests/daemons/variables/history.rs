@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::process::start::{token_with, with_acls};
 use crate::rig::cli::Ran;
-use crate::rig::{Daemon, Value, json};
+use crate::rig::{Daemon, Value, json, require, until};
 
 fn var(daemon: &Daemon, line: &str) -> Ran {
     var_as(daemon, "", line)
@@ -217,6 +217,10 @@ fn a_purge_says_beforehand_that_its_tree_does_not_fit_into_the_history() {
     assert!(!var(&daemon, "purge --recursive app/1").failed(2).contains("do not fit"));
     let text = var(&daemon, "purge --recursive --yes app/").out;
     assert!(text.contains("may not have had room for all") && !text.contains("versions are kept"), "{text}");
+    until("the notice in the status", || {
+        let status = daemon.holdfast_as("", &["status"]);
+        require(status.err.contains("before their time"), status)
+    });
 }
 
 #[test]

@@ -134,8 +134,9 @@ impl Follow {
         Follow { child, out, err }
     }
 
+    #[track_caller]
     pub fn signal(&self, signal: rustix::process::Signal) {
-        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
+        super::signals::send(rustix::process::Pid::from_child(&self.child), signal);
     }
 
     /// Waits for the process to exit, and returns its exit code.

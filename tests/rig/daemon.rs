@@ -265,22 +265,9 @@ impl Daemon {
         (self.rpc, self.http) = (port(" rpc="), port(" http="));
     }
 
-    /// Sends a signal. After SIGSTOP, waits until all threads have stopped, since they run on until one receives it.
     #[track_caller]
     pub fn signal(&self, signal: Signal) {
-        rustix::process::kill_process(self.pid(), signal).unwrap();
-        if signal == Signal::STOP {
-            eventually("every thread stands still", || self.is_stopped().then_some(()));
-        }
-    }
-
-    fn is_stopped(&self) -> bool {
-        let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
-        let state = |task: PathBuf| fs::read_to_string(task.join("stat")).unwrap_or_default();
-        // The thread name in parentheses may contain any character, so parse from the right.
-        tasks
-            .map(|task| state(task.unwrap().path()))
-            .all(|stat| stat.rsplit(") ").next().is_some_and(|s| s.starts_with('T')))
+        super::signals::send(self.pid(), signal);
     }
 
     /// Returns the ID of the daemon's own process, also under a wrapper.

@@ -26,6 +26,7 @@ pub mod received;
 pub mod recorded;
 pub mod released;
 pub mod rpc;
+pub mod signals;
 pub mod tls;
 pub mod tunnel;
 pub mod wait;

@@ -81,7 +81,7 @@ struct Network {
     numbers: u64,
     projects: [Project; 2],
     containers: Vec<Container>,
-    processes: BTreeMap<Incarnation, Process>,
+    processes: BTreeMap<Incarnation, Box<Process>>,
     /// The project of each cluster, by its ID.
     owners: BTreeMap<String, usize>,
     log: Option<Vec<String>>,

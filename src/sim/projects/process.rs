@@ -109,7 +109,7 @@ impl Network {
             due: None,
         };
         let incarnation = self.number() as Incarnation;
-        self.processes.insert(incarnation, process);
+        self.processes.insert(incarnation, Box::new(process));
         self.feed(incarnation, Input::Timeout);
     }
 
@@ -169,7 +169,7 @@ impl Network {
         let is_there = |process: &Process| self.containers[process.container].ip == Some(ip);
         let server = self.processes.iter().find(|(_, it)| is_there(it) && it.is_server() && it.accepts);
         let Some(to) = server.map(|(incarnation, _)| *incarnation) else {
-            let wait = if self.processes.values().any(is_there) { self.latency } else { NO_ROUTE_AFTER };
+            let wait = if self.processes.values().any(|it| is_there(it)) { self.latency } else { NO_ROUTE_AFTER };
             return self
                 .after(wait, Event::Input(from, Input::DialFailed { ticket, error: "nobody is there".to_owned() }));
         };

@@ -58,7 +58,6 @@ pub mod base {
     }
 }
 
-#[cfg(feature = "server")]
 pub mod cli {
     pub use crate::cli::{Exit, run};
     pub mod completion {
@@ -93,7 +92,6 @@ pub mod consensus {
     }
 }
 
-#[cfg(feature = "server")]
 pub mod edge {
     pub mod consensus {
         pub use crate::edge::consensus::{ConsensusCommand, ConsensusParts, spawn};

@@ -183,9 +183,9 @@
 #[cfg(all(doc, feature = "server"))]
 mod map {}
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod agent;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod api;
 mod base;
 #[cfg(feature = "server")]
@@ -193,26 +193,26 @@ mod bench;
 #[cfg(feature = "server")]
 mod cli;
 pub mod client;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod config;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod conn;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod consensus;
 #[cfg(feature = "server")]
 mod console;
 #[cfg(feature = "server")]
 mod edge;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod forward;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod internal;
 mod mux;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod server;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod sim;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod state;
 pub mod wire;

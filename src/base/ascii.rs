@@ -1,10 +1,10 @@
 //! Splits and writes the short ASCII texts of every request, for which `str`'s searchers and `fmt` are slow to set up.
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// Like [`str::split_once`], for an ASCII separator.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 #[inline]
 pub(crate) fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
     around(text, text.bytes().position(|byte| byte == separator)?)
@@ -22,7 +22,7 @@ fn around(text: &str, at: usize) -> Option<(&str, &str)> {
 }
 
 /// Decodes the percent escapes of a part of a URL (RFC 3986 section 2.1). Returns `None` for an invalid escape.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
     // The library would keep an invalid escape as it is. Each valid one makes the text two bytes shorter.
     let bytes: Vec<u8> = percent_decode_str(text).collect();
@@ -30,27 +30,27 @@ pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Percent-encodes the bytes that no part of a URL may have: spaces, control characters and those beyond ASCII.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
     const NOT_GRAPHIC: &AsciiSet = &CONTROLS.add(b' ');
     percent_encode(bytes, NOT_GRAPHIC).collect()
 }
 
 /// Percent-encodes a segment of a URL's path.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn path_segment(name: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
     percent_encode(name.as_bytes(), RESERVED).collect()
 }
 
 /// Gives a text whose lines all end in CR the usual line endings, so that a comment does not swallow the rest of it.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn with_line_feeds(text: String) -> String {
     if text.contains('\n') { text } else { text.replace('\r', "\n") }
 }
 
 /// Appends a number in decimal digits.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
     if number >= 10 {
         push_decimal(out, number / 10);
@@ -58,7 +58,7 @@ pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
     out.push(b'0' + (number % 10) as u8);
 }
 
-#[cfg(all(test, feature = "core"))]
+#[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
 

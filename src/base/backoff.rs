@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::rng::Rng;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 use super::time::Instant;
 
 /// The nominal delay after the first failure, and the longest one.
@@ -33,7 +33,7 @@ impl Backoff {
 
     /// Records a failure, and returns the time of the next attempt. The jitter is drawn from `now`, which differs
     /// between processes. Many attempts of one process that can fail at once need [`Backoff::next_delay`].
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn next_attempt(&mut self, now: Instant, delays: Delays) -> Instant {
         now + self.next_delay(delays, &mut Rng::from_seed(now.as_nanos()))
     }

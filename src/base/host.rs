@@ -59,7 +59,7 @@ impl Host {
     }
 
     /// Whether [`Host::parse_with_port`] accepts the text. The usual forms take one pass and no allocation.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn is_valid_with_port(text: &str) -> bool {
         let (mut rest, mut last) = (text.as_bytes(), b'.');
         // An IPv4 address is also valid as a name.
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     fn the_quick_check_of_a_host_agrees_with_the_parser() {
         let long = "a".repeat(250);
         let parts = ["", "a", "1", ".", "-", "_", ":", "65535", "65536", "[::1]", "é", " ", &long];

@@ -52,7 +52,7 @@ fn has_mark(text: &str) -> bool {
 }
 
 /// Whether a text has a private key in PEM, or is a join token.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn is_key_or_join_token(text: &str) -> bool {
     text.contains("PRIVATE KEY-----") || text.starts_with(&format!("{JOIN_TOKEN_PREFIX}1-"))
 }

@@ -184,7 +184,7 @@ pub(crate) struct SteadyTime {
 
 impl SteadyTime {
     /// Returns a clock that reads `unix_nanos` at the instant `at`.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn starting_at(at: Instant, unix_nanos: i64) -> SteadyTime {
         SteadyTime { anchor: Some((at, unix_nanos)) }
     }
@@ -261,7 +261,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads a duration in a request to Nomad's or Consul's API. Go's syntax has neither days nor weeks.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
     parse_duration(text).ok().filter(|_| !text.contains(['w', 'd']))
 }
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     fn days_and_weeks_are_read_but_not_in_requests() {
         for (text, hours) in [("7d", "168h"), ("1d12h", "36h"), ("0.5d", "12h"), ("2w", "336h")] {
             assert_eq!((parse_duration(text).ok(), parse_go_duration(text)), (parse_go_duration(hours), None));

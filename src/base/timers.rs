@@ -30,7 +30,7 @@ impl<K: Ord + Copy> Timers<K> {
     }
 
     /// Replaces the deadline `old` of a key by `new`, unless they are equal. `None` stands for no deadline.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn reschedule(&mut self, old: Option<Instant>, new: Option<Instant>, key: K) {
         if old != new {
             if let Some(at) = old {

@@ -6,13 +6,13 @@
 //! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
 pub(crate) mod client;
-#[cfg_attr(not(feature = "core"), allow(dead_code, reason = "the client library only looks up kinds"))]
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "the client library only looks up kinds"))]
 mod kind;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) mod server;
 
 pub(crate) use self::kind::ErrorKind;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
 
 /// The class of a failed call.
@@ -75,7 +75,7 @@ pub(crate) const STALE_BINDING: &str = "stale binding";
 /// Error text of a server that knows no leader, or is not the leader itself.
 pub(crate) const NO_LEADER: &str = "No cluster leader";
 /// Error text of a server whose enrolment is revoked. It ends like [`NO_LEADER`], so that callers try another server.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const SERVER_REVOKED: &str = "this server's enrolment is revoked: No cluster leader";
 /// Start of the error for a key that may not have a certificate.
 pub(crate) const NOT_ENROLLED: &str = "not enrolled";
@@ -240,7 +240,7 @@ pub(crate) fn without_prefixes(text: &str) -> &str {
 }
 
 /// Returns an error with an HTTP status in its text, as `structs.NewErrRPCCoded` of Nomad writes it.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn with_status(status: u16, text: impl std::fmt::Display) -> String {
     format!("{CODED}{status},{text}")
 }

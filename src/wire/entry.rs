@@ -693,7 +693,7 @@ impl Command {
     }
 
     /// Returns the write that a [`Command::Versioned`] carries, or else this command.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn unversioned_mut(&mut self) -> &mut Command {
         match self {
             Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &mut versioned.command,
@@ -702,7 +702,7 @@ impl Command {
     }
 
     /// Returns the number of writes that the command stands for. Each takes one API index.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn write_count(&self) -> usize {
         if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
     }
@@ -720,7 +720,7 @@ impl Command {
     }
 
     /// Returns the updates of a command that records the liveness of node agents.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn liveness_updates(&self) -> Option<&[liveness::LivenessUpdate]> {
         match self {
             Command::LivenessSet { updates }

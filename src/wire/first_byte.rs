@@ -15,7 +15,7 @@ pub(crate) fn stranger(bytes: &[u8]) -> Option<&'static str> {
 
 /// First byte of a connection for enrolment: TLS without a client certificate, then [`FirstByte::Rpc`]. Only holdfast
 /// has it.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const ENROLMENT: u8 = 0xe0;
 
 /// First byte of a connection (`RpcType` of Nomad's `helper/pool`).

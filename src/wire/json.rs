@@ -4,11 +4,11 @@
 //! distinguish strings, byte strings and times. Valid UTF-8 is therefore treated as text, and a value is treated as a
 //! time if it has that shape and its field name is known to hold times. Source: Nomad `command/agent/http.go`.
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) mod buffer;
 #[cfg(test)]
 mod tests;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) mod var;
 
 use std::fmt::Write;

@@ -5,12 +5,12 @@
 
 use super::access::Access;
 use super::body::{absent::*, acl::*, agent::*, event::*, health::*, keyring::*, namespace::*, node_call::*};
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 use super::body::{agentless::*, catalog::*, consul_acl::*, kv::merged::*, kv::*, node_agent::*, registration::*};
 use super::body::{node_pool::*, operator::*, query::*, search::*, service::*, session::*, status::*};
 use super::body::{var::history::*, var::*};
 use super::msgpack::{Msg, Raw};
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 use super::{body::service::health::*, body::silent_nodes, body::top::*, enrolment::*};
 
 /// An RPC method. Implement it to call a further method of Nomad's with its types.
@@ -49,7 +49,7 @@ pub(crate) struct MethodSpec {
 /// Defines the type of a method. `pub` offers it to the library's users, and `own` keeps it for the two programs.
 macro_rules! declare {
     (own $($rest:tt)*) => {
-        #[cfg(feature = "core")]
+        #[cfg(feature = "server")]
         declare!(pub(crate) $($rest)*);
     };
     ($vis:vis $method:ident $name:literal $request:ty, $reply:ty) => {

@@ -16,7 +16,7 @@ mod fast;
 mod messages;
 pub(crate) mod msg;
 pub(crate) mod scan;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 mod sparse;
 
 pub use decode::{Decoder, Kind};
@@ -26,7 +26,7 @@ pub(crate) use messages::Messages;
 pub use msg::{Bytes, Fields, Msg, Raw, decode_struct};
 pub(crate) use msg::{SharedBytes, charge_copy};
 pub(crate) use scan::{Scan, Scanner};
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) use sparse::SparseMap;
 
 /// An error from decoding or scanning msgpack.
@@ -44,7 +44,7 @@ pub struct DecodeError {
 /// The problem with a value that would take more memory than [`Decoder::within_own_size`] allows.
 const OVER_BUDGET: &str = "too many elements";
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 impl DecodeError {
     /// Whether the input is well formed as far as it was read, but has too many elements for its size.
     pub(crate) fn is_over_budget(&self) -> bool {

@@ -173,7 +173,7 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<Field<'_>>) -
 }
 
 /// Returns `body` with the field `name` of `source`, or `None` if `source` has no such field.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn with_field_of(body: &[u8], name: &str, source: &[u8]) -> Option<Vec<u8>> {
     let value = Decoder::new(from_field(source, name)?).raw().ok()?;
     rewrite(body, &Patch::default(), Some((name, &|e| e.raw(value))))
@@ -192,13 +192,13 @@ pub(crate) fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
 }
 
 /// Returns the number in a field of `body`.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn number_at(body: &[u8], name: &str) -> Option<u64> {
     Decoder::new(from_field(body, name)?).u64().ok()
 }
 
 /// Returns a map without the fields `removed`, and with the encoded fields `added`. Returns `None` for anything else.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn replace_fields(body: &[u8], removed: &[&str], added: &[(&str, Vec<u8>)]) -> Option<std::sync::Arc<[u8]>> {
     let (mut d, mut kept) = (Decoder::new(body), Vec::new());
     for _ in 0..d.map().ok()?? {

@@ -23,7 +23,7 @@ use crate::base::suggest::shell_path;
 
 use self::blocks::{Block, blocks};
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) use self::der::{pkcs8, rsa_numbers};
 
 /// Kinds of keys that TLS works with here.
@@ -144,7 +144,7 @@ pub(crate) fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
 ///
 /// # Errors
 /// There is none, or it is damaged.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn public_key(bytes: &[u8]) -> Result<Vec<u8>, PemError> {
     let blocks = blocks(bytes, PemContents::Certificates)?;
     let block = blocks.iter().find(|block| matches!(block.label, "PUBLIC KEY" | "CERTIFICATE"));

@@ -25,7 +25,7 @@ const UNIX_BYTES: usize = 216;
 /// The type of the field that holds a checksum of the whole header.
 const CRC32C_TYPE: u8 = 0x03;
 /// The only field of a relay's header. Its type is from the range for applications, which other readers skip.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 const RELAY_FIELD: &[u8] = b"\xe7\x00\x0eholdfast-relay";
 
 /// An error from parsing a PROXY header.
@@ -103,7 +103,7 @@ pub(crate) fn header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
 }
 
 /// Like [`header`], and tells a relay's connection for a client apart from one that a load balancer passes on.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn relay_header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
     let mut out = header(client, to);
     if client.is_some() {
@@ -141,7 +141,7 @@ impl ProxyReader {
     }
 
     /// Whether the complete header is one that [`relay_header`] makes for a client.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn is_from_relay(&self) -> bool {
         let address_bytes = match self.held.get(13) {
             Some(0x11) => IPV4_BYTES,

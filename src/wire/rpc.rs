@@ -33,7 +33,7 @@ wire_structs! {
 pub(crate) const EMPTY_BODY: &[u8] = &[0x80];
 
 /// The encoded name of the last field of a header.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 const SERVICE_METHOD: &[u8; 14] = b"\xadServiceMethod";
 
 /// Decodes a request header that fills `bytes`. In array form the order is ServiceMethod, Seq: the declaration order of
@@ -70,7 +70,7 @@ pub fn decode_reply_head(bytes: &[u8]) -> Result<ReplyHead> {
 
 /// Reads a request header from the start of `bytes` if it is complete and has the form that Go peers write. Returns it
 /// with its length. That is several times faster than finding its end and then decoding it.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn usual_request_head(bytes: &[u8]) -> Option<(RequestHead, usize)> {
     let mut d = Decoder::new(bytes);
     let (seq, method) =
@@ -79,7 +79,7 @@ pub(crate) fn usual_request_head(bytes: &[u8]) -> Option<(RequestHead, usize)> {
 }
 
 /// Like [`usual_request_head`], for the header of a reply without an error. The method's name is left empty.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn usual_reply_head(bytes: &[u8]) -> Option<(ReplyHead, usize)> {
     let mut d = Decoder::new(bytes);
     let seq = d.fast(|head| {
@@ -99,7 +99,7 @@ pub fn encode_request_head(e: &mut Encoder, seq: u64, service_method: &str) {
 }
 
 /// Returns the most bytes that [`encode_request_head`] appends for a method whose name is below 64 KiB.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn request_head_bytes_max(service_method: &str) -> usize {
     // A number takes up to 9 bytes, and the length of the name up to 3.
     b"\x82\xa3Seq".len() + 9 + SERVICE_METHOD.len() + 3 + service_method.len()

@@ -10,8 +10,6 @@ rust_limit=2700 part_limit=600 package_limit=1200 slow_factor=3
 progress_seconds=15
 niceness=0 may_skip=yes
 
-has() { command -v "$1" >/dev/null 2>&1; }
-
 descendants() {
     grep -s '^PPid:' /proc/[0-9]*/status | awk -F '[/[:blank:]]+' -v top="$1" '
         { parent[$3] = $5 }
@@ -45,7 +43,7 @@ show_progress() {
 
 finish() {
     wait
-    printf '\n== the parts, including their waits for the compiler\nstart seconds\n'
+    printf '\n== the parts, including their waits for the compiler\nstart  wall   CPU seconds\n'
     sort -n "$logs/parts"
     printf '\n== the longest tests\n'
     sort -rn "$logs/times" | head -n 10
@@ -72,17 +70,27 @@ skip() { printf 'SKIP %s\n' "$1" | tee -a "$logs/skips"; }
 
 # --- parts -----------------------------------------------------------------------------------------------------------
 
-# part TITLE COMMAND...: runs it, then prints all that it said. A part that dies is a failure.
-part() {
-    local title=$1 began=$SECONDS report
-    report=$(mktemp -p "$logs")
-    { printf '\n== %s\n' "$title"; ("${@:2}"; exit 0) || count 0 1; } >"$report" 2>&1
+# timed COMMAND...: runs it as the part $title, and records its times for the summary.
+timed() {
+    local began=$SECONDS seconds TIMEFORMAT='%0U + %0S'
+    seconds=$(mktemp -p "$logs")
+    { time "$@" 2>&3 3>&-; } 3>&2 2>"$seconds"
     rm -f "$logs/running/$title"
+    printf '%5d %5d %5d %s\n' "$began" $((SECONDS - began)) $(($(<"$seconds"))) "$title" >>"$logs/parts"
+}
+
+# survived COMMAND...: runs it in a shell of its own, and counts that shell's death as a failure.
+survived() { ("$@"; exit 0) || count 0 1; }
+
+# part TITLE COMMAND...: runs it, then prints all that it said.
+part() {
+    local title=$1 report
+    report=$(mktemp -p "$logs")
+    { printf '\n== %s\n' "$title"; timed survived "${@:2}"; } >"$report" 2>&1
     cat "$report"
     # A long log may be cut, so its end repeats the failures.
     [ ! -e "$report.failed" ] ||
         { echo "-- $title"; grep -aE -A3 '^\s*(FAIL|--- FAIL|error|thread .* panicked)' "$report" | cut -c -400 | head -n 30; } >>"$logs/failures"
-    printf '%5d %5d %s\n' "$began" $((SECONDS - began)) "$title" >>"$logs/parts"
 }
 
 # background COMMAND...: its programs get less of the processor. Above 7 they would starve beside any other busy program.

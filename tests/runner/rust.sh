@@ -5,20 +5,24 @@
 flood_tests=(overload::{a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat,calls_over_the_handler_queue_limit_are_refused})
 wrapper=()
 
-# build NAME...: builds these programs of tests in the background, so that each can start as soon as it is ready.
+# build [--optimized] NAME...: builds these programs of tests in the background, so that each can start as soon as it is
+# ready. The compiler's messages are shown at once.
 build() {
-    local path name began=$SECONDS
-    touch "$logs/running/compiling"
+    local name title="compiling ${*#--}"
     {
-        nice -n 5 timeout -k 10 "$rust_limit" tests/build "$@" | while read -r path; do
-            name=${path##*/} name=${name%-*}
-            ln -s "$path" "$logs/reached/${name/holdfast/units}"
-        done
-        [ "${PIPESTATUS[0]}" = 0 ] || fail 'the tests do not compile'
-        rm "$logs/running/compiling"
-        printf '%5d %5d %s\n' "$began" $((SECONDS - began)) compiling >>"$logs/parts"
-        for name; do [ -e "$logs/reached/$name" ] || { fail "$name was not built"; reached "$name"; }; done
+        touch "$logs/running/$title"
+        timed compile "$@"
+        for name; do [[ $name == -* || -e $logs/reached/$name ]] || { fail "$name was not built"; reached "$name"; }; done
     } &
+}
+
+compile() {
+    local path file
+    nice -n 5 timeout -k 10 "$rust_limit" tests/build "$@" | while read -r path; do
+        file=${path##*/} file=${file%-*}
+        ln -s "$path" "$logs/reached/${file/holdfast/units}"
+    done
+    [ "${PIPESTATUS[0]}" = 0 ] || fail 'the tests do not compile'
 }
 
 # when_built NAME...: waits for these programs, and fails if one did not compile.
@@ -68,10 +72,8 @@ as_newcomer() {
     "$@"
 }
 
-optimized_simulation() {
-    quietly "$rust_limit" tests/build optimized || { fail 'the optimized simulation does not compile'; return; }
-    ln -s "$(grep ^/ "$log")" "$logs/reached/simulation"
-    program simulation --include-ignored
+whole_simulation() {
+    program simulation --include-ignored || return
     ! grep -q 'stale seed: ' "$log" || echo 'Mutants had to search for a seed. "tests/seeds mutants" records the new ones.'
 }
 
@@ -81,7 +83,17 @@ over_postgres() {
 }
 
 # shellcheck disable=SC2086
-doc_tests() { rust_tests doc cargo test --locked $HOLDFAST_FEATURES --doc; }
+doc_tests() { rust_tests doc cargo test --locked "${cargo_options[@]}" $HOLDFAST_FEATURES --doc; }
+
+# The script's status 3 says that there is no release to compare with.
+released_api() {
+    logged "$rust_limit" tests/released/signatures
+    case $? in
+    0) count 1 0 ;;
+    3) skip 'missing: the git history: THE RELEASED API WAS NOT CHECKED' ;;
+    *) cat "$log" && count 0 1 ;;
+    esac
+}
 
 # Builds the programs of the latest release ahead of their tests, which report it if that fails.
 released_programs() { [ -n "${HOLDFASTD_PREVIOUS:-}" ] || quietly "$rust_limit" tests/released/build; }

@@ -121,7 +121,7 @@ impl Metrics {
     }
 
     /// Adds to a distribution of sizes.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn observe_bytes(&mut self, id: Id, label: &'static str, bytes: usize) {
         debug_assert!(id.metric().is_in_bytes());
         self.histograms.entry((id, label)).or_default().observe(&BUCKETS_BYTES, bytes as f64);

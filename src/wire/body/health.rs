@@ -51,13 +51,13 @@ impl HealthCondition {
     }
 
     /// Whether the server counts as healthy in spite of this.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn is_notice(&self) -> bool {
         self.severity == "notice"
     }
 }
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 impl HealthCondition {
     /// Maximum number of conditions that a server sends, or takes from another.
     const COUNT_MAX: usize = 16;

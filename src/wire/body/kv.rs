@@ -3,7 +3,7 @@
 //! The namespace of a request is ignored: the servers' `consul.namespace` applies to all keys.
 
 pub(crate) mod batch;
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) mod merged;
 
 use std::sync::Arc;

@@ -99,7 +99,7 @@ pub(crate) const HOLD_LEFT: &str = "HoldfastHoldLeft";
 pub const CONSISTENT: &str = "Consistent";
 /// Name of the field with an index at which the request's token existed. A server that has applied it needs no leader to
 /// refuse an unknown token.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const TOKEN_INDEX: &str = "HoldfastTokenIndex";
 
 /// Name of the field that holds the [`CallerInfo`] of a forwarded call. Go peers skip it.

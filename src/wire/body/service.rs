@@ -3,7 +3,7 @@
 //! Nomad's methods return only the instances that can take traffic. `Holdfast.ServiceInstances` returns all of them,
 //! with their health.
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) mod health;
 
 use std::collections::BTreeMap;
@@ -246,10 +246,10 @@ wire_structs! {
             new_token: Option<String> = "HoldfastNewToken",
             /// The instances that programs have registered at holdfast's agent. Their positions follow those of `services`.
             #[doc(hidden)]
-            registered: Vec<super::node_agent::RegisteredService> = "HoldfastRegistered" if feature = "core",
+            registered: Vec<super::node_agent::RegisteredService> = "HoldfastRegistered" if feature = "server",
             /// The checks of holdfast's agent, which `Passing` and `Reason` of each instance sum up.
             #[doc(hidden)]
-            checks: Option<super::node_agent::PublishedChecks> = "HoldfastChecks" if feature = "core",
+            checks: Option<super::node_agent::PublishedChecks> = "HoldfastChecks" if feature = "server",
             /// For Holdfast.ServicePublishPart, the first and the last hash of each range of instances that it replaces.
             #[doc(hidden)]
             covered: Vec<u64> = "HoldfastCovered",

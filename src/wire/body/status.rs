@@ -9,7 +9,7 @@ use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 /// The field of the arguments of Status.Members that asks only for the places of the web page.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const PAGES_ONLY: &str = "HoldfastPagesOnly";
 
 wire_structs! {

@@ -36,13 +36,13 @@ pub(crate) const CLOSED_PLAIN: &str =
     "the server closed the connection without a word: it may want TLS, or have too many connections";
 
 /// Returns whether the cause of a client's error is [`CLOSED_PLAIN`].
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn says_plaintext_is_refused(cause: &str) -> bool {
     cause == CLOSED_PLAIN
 }
 
 /// The reason why a client cannot use a server that accepts its TCP connection.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandshakeFault {
     /// The port has another protocol, or no TLS.
@@ -55,7 +55,7 @@ pub(crate) enum HandshakeFault {
     ClientCertificate,
 }
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 impl HandshakeFault {
     /// Finds the fault in the cause of a failed connection, which may list several servers.
     pub(crate) fn of(cause: &str) -> Option<HandshakeFault> {
@@ -88,24 +88,24 @@ pub(crate) fn cause_of_unknown_outcome(text: &str) -> &str {
 
 /// Returns a server's error text for display: without the status code, and without the header of a list that holds a
 /// single error.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn display_text(text: &str) -> &str {
     let text = super::split_status(text).map_or(text, |(_, rest)| rest);
     text.strip_prefix(super::LIST_OF_ONE).unwrap_or(text).trim_end()
 }
 
 /// The start of the reason that a node agent publishes for an instance in maintenance.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const IN_MAINTENANCE: &str = "in maintenance";
 
 /// Whether a failing instance has this reason because it is in maintenance.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn says_maintenance(reason: &str) -> bool {
     reason.strip_prefix(IN_MAINTENANCE).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
 }
 
 /// Whether the reason for an instance's status is the drain of its node.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn says_drained(reason: &str) -> bool {
     reason.starts_with("the node was drained")
 }

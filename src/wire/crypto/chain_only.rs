@@ -40,7 +40,7 @@ macro_rules! signature_methods {
         }
     };
 }
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) use signature_methods;
 
 /// Returns the signature algorithms that `ring` can verify.

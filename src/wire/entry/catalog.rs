@@ -6,7 +6,7 @@ use super::service::InstanceDetails;
 use crate::wire_structs;
 
 /// The attribute by which people and their tools tell a node without an agent. The servers never rely on it.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const AGENTLESS: &str = "holdfast.agentless";
 
 wire_structs! {

@@ -157,7 +157,7 @@ impl JoinTokenRecord {
     }
 }
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 impl Enrolment {
     /// Whether this is the profile of an agent's machine. No other profile comes from a join token.
     pub(crate) fn is_machine_profile(&self) -> bool {
@@ -165,7 +165,7 @@ impl Enrolment {
     }
 }
 
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 impl Grant {
     /// Returns the policies and roles that `limit` has too.
     pub(crate) fn within(mut self, limit: &Grant) -> Grant {

@@ -36,7 +36,7 @@ pub struct Versioned {
 
 impl Versioned {
     /// Returns the writes.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn ops(&self) -> &[super::var::VarOp] {
         if let Command::VarApply(apply) = &*self.command { &apply.ops } else { &[] }
     }

@@ -33,19 +33,19 @@ wire_structs! {
 }
 
 /// Separates the version from the newest command in [`ServerRecord::build`].
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 const SEPARATOR: &str = "+command.";
 
 /// Separates the version from the memory limit.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 const MEMORY_SEPARATOR: &str = "+memory.";
 
 /// The newest command of a build whose record names none.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const ASSUMED: u64 = super::CommandTag::OneTimeTokensExpire as u64;
 
 /// Returns the `build` field of a server's record. `memory_bytes` is 0 if it is unknown.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn recorded_build(version: &str, newest_command: u64, memory_bytes: u64) -> String {
     let has_limit = (1..usize::MAX as u64).contains(&memory_bytes);
     let start = if has_limit { format!("{version}{MEMORY_SEPARATOR}{memory_bytes}") } else { version.to_owned() };
@@ -53,26 +53,26 @@ pub(crate) fn recorded_build(version: &str, newest_command: u64, memory_bytes: u
 }
 
 /// Splits off the number after `separator`, if `text` ends with one.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 fn split_number<'a>(text: &'a str, separator: &str, otherwise: u64) -> (&'a str, u64) {
     let parts = text.rsplit_once(separator).and_then(|(start, number)| Some((start, number.parse().ok()?)));
     parts.unwrap_or((text, otherwise))
 }
 
 /// Splits the `build` field of a server's record into the version and the newest command.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn split_build(build: &str) -> (&str, u64) {
     let (start, newest) = split_number(build, SEPARATOR, ASSUMED);
     (split_number(start, MEMORY_SEPARATOR, 0).0, newest)
 }
 
 /// Returns the memory limit in the `build` field of a server's record, in bytes; 0 if it has none.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn recorded_memory(build: &str) -> u64 {
     split_number(split_number(build, SEPARATOR, 0).0, MEMORY_SEPARATOR, 0).1
 }
 
-#[cfg(all(test, feature = "core"))]
+#[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
 

@@ -48,7 +48,7 @@ wire_structs! {
 
 impl InstanceSpec {
     /// Returns the size of the tags in bytes. The other fields are small.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn tag_bytes(&self) -> usize {
         self.tags.iter().map(|tag| tag.len()).sum()
     }
@@ -67,7 +67,7 @@ pub struct InstanceDetails {
 
 impl InstanceDetails {
     /// Returns the size of the metadata and of the optional fields in bytes.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     pub(crate) fn meta_bytes(&self) -> usize {
         let extras = self.extras.as_deref().map_or(0, Extras::bytes);
         extras + self.meta.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()

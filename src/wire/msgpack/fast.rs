@@ -6,7 +6,7 @@ pub(crate) struct FastReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> FastReader<'a> {
     /// Reads exactly these bytes, such as an encoded field name.
-    #[cfg(feature = "core")]
+    #[cfg(feature = "server")]
     #[inline]
     pub(crate) fn after<const N: usize>(&mut self, encoded: &[u8; N]) -> Option<&mut FastReader<'a>> {
         (self.take()? == *encoded).then_some(self)

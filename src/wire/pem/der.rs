@@ -44,7 +44,7 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 /// Returns the modulus and the exponent of an RSA public key in PKCS#1 form, without leading zeros.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (SEQUENCE, numbers, []) = element(der)? else { return None };
     let (INTEGER, modulus, rest) = element(numbers)? else { return None };
@@ -54,7 +54,7 @@ pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Returns a private key in PKCS#8 form. A key in SEC1 or PKCS#1 form takes its algorithm from its public key's
 /// SubjectPublicKeyInfo (RFC 5958, section 2).
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) fn pkcs8(key: &PrivateKeyDer<'_>, public_key_info: &[u8]) -> Option<Vec<u8>> {
     if let PrivateKeyDer::Pkcs8(key) = key {
         return Some(key.secret_pkcs8_der().to_vec());

@@ -6,7 +6,7 @@ use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
 use crate::wire_structs;
 
 /// The field of the arguments of `Holdfast.VariablesDeleted` that asks for one page with the latest deletions.
-#[cfg(feature = "core")]
+#[cfg(feature = "server")]
 pub(crate) const NEWEST_FIRST: &str = "NewestFirst";
 
 /// The [`VariableVersion::change`] of a version before which the variable had no items.

@@ -74,7 +74,8 @@ skip() { printf 'SKIP %s\n' "$1" | tee -a "$logs/skips"; }
 timed() {
     local began=$SECONDS seconds TIMEFORMAT='%0U + %0S'
     seconds=$(mktemp -p "$logs")
-    { time "$@" 2>&3 3>&-; } 3>&2 2>"$seconds"
+    # In this shell, the time would include that of other parts which end meanwhile.
+    (time "$@" 2>&3 3>&-) 3>&2 2>"$seconds"
     rm -f "$logs/running/$title"
     printf '%5d %5d %5d %s\n' "$began" $((SECONDS - began)) $(($(<"$seconds"))) "$title" >>"$logs/parts"
 }

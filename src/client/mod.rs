@@ -36,7 +36,6 @@ mod counters;
 mod error;
 mod events;
 mod happened;
-#[cfg_attr(not(feature = "server"), allow(dead_code))] // Only the command line creates one.
 pub(crate) mod interactive;
 mod keepalive;
 pub(crate) mod lock;

@@ -2,7 +2,6 @@
 
 /// The access class of a method, which decides the server that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "server"), allow(unreachable_pub))] // Public as `api::Access`.
 pub enum Access {
     /// Answered by the server that receives it, regardless of the leader (Status.Ping, Status.Members). If the call
     /// names another region, it is forwarded or refused, except for the methods with which clients find servers.

@@ -6,7 +6,6 @@
 //! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
 pub(crate) mod client;
-#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "the client library only looks up kinds"))]
 mod kind;
 #[cfg(feature = "server")]
 pub(crate) mod server;

@@ -99,14 +99,10 @@ kept_root() {
         release=$(. /etc/os-release && echo "$VERSION_CODENAME")
         # shellcheck disable=SC2016
         mirror=$(apt-get indextargets --format '$(SITE)' "Codename: $release" 2>/dev/null | sort -u | sed -n 1p)
-        rm -rf "$cache/debian-new"
-        # It ends with an error beside what it made when the machine lets it do without something; what counts is dpkg.
-        debootstrap --variant=minbase --include="$in_root" "$release" "$cache/debian-new" "$mirror" >"$cache/debootstrap.log" 2>&1 || return 1
-        # The machines have no network, speak English and are thrown away: this halves the copy, and spares the disk.
-        rm -rf "$cache"/debian-new/{var/lib/apt/lists/*_*,var/cache/apt/archives/*.deb,usr/share/locale/*}
-        echo force-unsafe-io >"$cache/debian-new/etc/dpkg/dpkg.cfg.d/no-sync"
-        tar -C "$cache/debian-new" -cf "$kept.new" . && mv "$kept.new" "$kept"
-        rm -rf "$cache/debian-new"
+        # The machines speak English and are thrown away, so they need no translations and no syncs.
+        mmdebstrap --variant=minbase --include="$in_root" --hook-dir=/usr/share/mmdebstrap/hooks/merged-usr \
+            --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' --format=tar \
+            "$release" "$kept.new" "$mirror" >"$cache/mmdebstrap.log" 2>&1 && mv "$kept.new" "$kept" || return 1
     fi
     echo "$kept"
 }

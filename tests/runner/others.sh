@@ -87,8 +87,9 @@ patroni_cluster() {
 }
 
 web_page() {
-    if has chromium && has chromedriver; then AXE=$axe/node_modules/axe-core/axe.min.js script "$part_limit" tests/ui/run
-    else skip 'missing: chromium or chromedriver: THE WEB PAGE WAS NOT TESTED'; fi
+    if has chromium-headless-shell && has chromedriver; then
+        AXE=$axe/node_modules/axe-core/axe.min.js script "$part_limit" tests/ui/run
+    else skip 'missing: chromium-headless-shell or chromedriver: THE WEB PAGE WAS NOT TESTED'; fi
 }
 
 make_packages() {

@@ -35,8 +35,8 @@ install_packages() {
     ! wants consul || tools+=(ip:iproute2 curl:curl)
     ! wants python patroni ui package || tools+=(python3:python3 ensurepip:python3-venv)
     ! wants patroni || tools+=(ip:iproute2)
-    ! wants ui || tools+=(chromium:chromium chromedriver:chromium-driver npm:npm)
-    ! wants package || tools+=(dpkg-shlibdeps:dpkg-dev lintian:lintian rpmlint:rpmlint rpm:rpm debootstrap:debootstrap
+    ! wants ui || tools+=(chromium-headless-shell:chromium-headless-shell chromedriver:chromium-driver npm:npm)
+    ! wants package || tools+=(dpkg-shlibdeps:dpkg-dev lintian:lintian rpmlint:rpmlint rpm:rpm mmdebstrap:mmdebstrap
         systemd-nspawn:systemd-container promtool:prometheus zsh:zsh fish:fish jq:jq curl:curl ip:iproute2
         dig:bind9-dnsutils podman:podman runc:runc podman/netavark:netavark podman/aardvark-dns:aardvark-dns
         iptables:iptables docker-compose:docker-compose lowdown:lowdown)

@@ -1,10 +1,10 @@
 """A headless Chromium, by the WebDriver protocol."""
 import base64
 import json
+import os
 import re
 import shutil
 import subprocess
-import tempfile
 import threading
 import time
 import urllib.error
@@ -15,9 +15,9 @@ KEYS = {'enter': '\ue007', 'down': '\ue015', 'tab': '\ue004', 'escape': '\ue00c'
 
 
 def programs():
-    """Chromium and chromedriver, or None."""
+    """Chromium's headless shell and chromedriver, or None. The whole browser takes much more CPU time."""
     found = [next(filter(None, map(shutil.which, names)), None)
-             for names in (('chromium', 'chromium-browser', 'google-chrome'), ('chromedriver',))]
+             for names in (('chromium-headless-shell', 'chrome-headless-shell'), ('chromedriver',))]
     return found if all(found) else None
 
 
@@ -52,13 +52,14 @@ class Browser:
     def __init__(self, size=(1280, 800), dark=False):
         chromium, driver = programs()
         self.process, self.base = start_driver(driver)
-        self.profile = tempfile.mkdtemp(prefix='holdfast-ui-')
-        options = {'binary': chromium, 'args': [
-            '--headless=new', '--no-sandbox', '--disable-gpu', '--disable-dev-shm-usage', '--no-first-run',
-            '--disable-background-networking', '--disable-component-update', '--disable-sync',
-            f'--user-data-dir={self.profile}', f'--window-size={size[0]},{size[1]}'] + (
-                ['--force-dark-mode', '--blink-settings=preferredColorScheme=0'] if dark else [])}
-        wanted = {'browserName': 'chrome', 'goog:chromeOptions': options,
+        args = ['--disable-gpu', '--disable-dev-shm-usage', '--no-first-run', '--disable-background-networking',
+                '--disable-component-update', '--disable-sync', f'--window-size={size[0]},{size[1]}']
+        if os.geteuid() == 0:
+            args.append('--no-sandbox')
+        if dark:
+            args += ['--force-dark-mode', '--blink-settings=preferredColorScheme=0']
+        options = {'binary': chromium, 'args': args}
+        wanted = {'browserName': 'chrome-headless-shell', 'goog:chromeOptions': options,
                   'goog:loggingPrefs': {'browser': 'ALL', 'performance': 'ALL'}}
         self.session = ''
         self.first = None
@@ -165,11 +166,10 @@ class Browser:
             file.write(base64.b64decode(self.ask('GET', '/screenshot')))
 
     def close(self):
-        """Ends the browser and removes its profile."""
+        """Ends the browser. chromedriver removes the profile that it has made."""
         try:
             self.ask('DELETE', '')
         except (OSError, RuntimeError):
             pass
         self.process.terminate()
         self.process.wait()
-        shutil.rmtree(self.profile, ignore_errors=True)

@@ -21,6 +21,8 @@ use crate::wire::raft::{Hello, KeyFile, RaftFrame, SecretFile, ServerHello};
 struct Host {
     settings: Settings,
     machine: Option<PeerMachine>,
+    /// The machine's next deadline. Asking all machines at each step would cost more than the step.
+    due: Option<Instant>,
     /// The cluster file on disk.
     file: ClusterFile,
     /// The voters that its log begins with.
@@ -77,7 +79,7 @@ impl Net {
                 seed: seed ^ n as u64,
                 ..settings()
             };
-            Host { settings, machine: None, file: ClusterFile::default(), voters: None, lines: Vec::new() }
+            Host { settings, machine: None, due: None, file: ClusterFile::default(), voters: None, lines: Vec::new() }
         };
         Net {
             now: Instant::ZERO,
@@ -189,6 +191,7 @@ impl Net {
                 PeerAction::Log(_, line) | PeerAction::Waits(line) => self.hosts[n].lines.push(line),
             }
         }
+        self.hosts[n].note_due();
     }
 
     fn on_closed(&mut self, n: usize, conn: u64) {
@@ -249,9 +252,10 @@ impl Net {
     /// Runs until this time.
     fn run(&mut self, until: Duration) {
         let until = Instant::ZERO + until;
+        self.hosts.iter_mut().for_each(Host::note_due);
         loop {
             let parcel = self.parcels.first_key_value().map(|((at, _), _)| *at);
-            let due = self.hosts.iter().filter_map(|host| host.machine.as_ref()?.next()).min();
+            let due = self.hosts.iter().filter_map(|host| host.due).min();
             let Some(next) = parcel.into_iter().chain(due).min().filter(|next| *next <= until) else { break };
             self.now = self.now.max(next);
             if parcel == Some(next) {
@@ -260,9 +264,9 @@ impl Net {
                 continue;
             }
             for n in 0..self.hosts.len() {
-                let now = self.now;
-                if let Some(machine) = &mut self.hosts[n].machine
-                    && machine.next().is_some_and(|due| due <= now)
+                let (now, host) = (self.now, &mut self.hosts[n]);
+                if let Some(machine) = &mut host.machine
+                    && host.due.is_some_and(|due| due <= now)
                 {
                     machine.on_due(now);
                     self.take(n);
@@ -291,6 +295,10 @@ impl Net {
 }
 
 impl Host {
+    fn note_due(&mut self) {
+        self.due = self.machine.as_ref().and_then(PeerMachine::next);
+    }
+
     /// Written when the parcel arrives; settings hold it until then.
     fn file_to_be(&mut self, file: ClusterFile) {
         self.settings.cluster = file;

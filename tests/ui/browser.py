@@ -53,7 +53,9 @@ class Browser:
         chromium, driver = programs()
         self.process, self.base = start_driver(driver)
         args = ['--disable-gpu', '--disable-dev-shm-usage', '--no-first-run', '--disable-background-networking',
-                '--disable-component-update', '--disable-sync', f'--window-size={size[0]},{size[1]}']
+                '--disable-component-update', '--disable-sync', f'--window-size={size[0]},{size[1]}',
+                # The browser ends with this pipe. Debian starts it from a script, and chromedriver kills only that.
+                '--remote-debugging-pipe']
         if os.geteuid() == 0:
             args.append('--no-sandbox')
         if dark:

@@ -1,18 +1,23 @@
 //! Tests of concurrent statements on a real database. One session is paused inside its transaction while another
 //! proceeds; then the first commits or rolls back.
 
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::diagnose;
+use super::history::Guard;
 use super::libpq::{Connection, Error};
+use super::memory::MemoryFiles;
+use super::notify_signal::NotifySignal;
 use super::statements::{Appended, Holder, Statements};
+use super::threads::{self, Shared};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::{PostgresConfig, Url};
 use crate::consensus::lease::history::Position;
-use crate::consensus::lease::io::{Claim, LeaseTimes};
+use crate::consensus::lease::io::{Claim, Input, LeaseTimes, Output};
 use crate::consensus::{LogEntry, SnapshotMeta};
+use crate::edge::sys::clock::SystemClock;
 
 #[path = "../../../../tests/rig/postgres.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -244,4 +249,34 @@ fn connect_errors_never_contain_the_password() {
         let Err(why) = Connection::open(url, Duration::from_secs(2)) else { panic!("connected") };
         assert!(!why.to_string().contains("hun"), "{why}");
     }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_release_during_a_read_of_the_log_is_noticed() {
+    let server = Postgres::start();
+    let mut holder = connect(&server, 1);
+    assert_eq!(statements(1).claim(&mut holder, true, TIMEOUT), Ok(Claim::Held(Term(1))));
+    let data_dir = tempfile::tempdir().unwrap();
+    let (files, memory) = MemoryFiles::open(data_dir.path(), false).unwrap();
+    let shared = Shared {
+        url: server.url().into(),
+        statements: statements(2),
+        clock: SystemClock::start(),
+        gate: Arc::default(),
+        signal: Arc::new(NotifySignal::new().unwrap()),
+    };
+    let standby = threads::start(&shared, Guard::new("cluster".to_owned(), &files), memory).unwrap();
+    for sql in ["BEGIN", "LOCK holdfast.log"] {
+        holder.run(sql, &[], TIMEOUT).unwrap();
+    }
+    (standby.ask)(Output::Read { after: Index(0), epoch: Term(0), sum: None });
+    let began = Instant::now();
+    while server.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'") == "0" {
+        assert!(began.elapsed() < TIMEOUT, "the read did not wait");
+    }
+    statements(1).release(&mut holder, None, TIMEOUT).unwrap();
+    holder.run("COMMIT", &[], TIMEOUT).unwrap();
+    let mut answers = std::iter::from_fn(|| standby.answers.recv_timeout(TIMEOUT).ok());
+    assert!(answers.any(|answer| matches!(answer, Input::News { is_free: true })));
 }

@@ -278,10 +278,11 @@ impl ReadThread {
                 Err(crossbeam_channel::TryRecvError::Disconnected) => return,
                 Err(crossbeam_channel::TryRecvError::Empty) => {
                     self.notify();
-                    self.wait()
+                    self.wait();
+                    None
                 }
             };
-            if answer.is_some_and(|answer| answers.send(answer).is_err()) {
+            if answer.into_iter().chain(self.news()).any(|answer| answers.send(answer).is_err()) {
                 return;
             }
         }
@@ -308,7 +309,7 @@ impl ReadThread {
     }
 
     /// Sleeps until a read is requested, a notification is due, or one arrives from the database.
-    fn wait(&mut self) -> Option<Input> {
+    fn wait(&self) {
         let Shared { signal, clock, .. } = &self.shared;
         let until = signal.is_set().then(|| Timespec::try_from(self.notify_at.since(clock.now())).ok()).flatten();
         let socket = self.connection.as_ref().and_then(Connection::socket);
@@ -316,12 +317,11 @@ impl ReadThread {
         let mut polled = vec![PollFd::new(&woken, PollFlags::IN)];
         polled.extend(socket.as_ref().map(|socket| PollFd::new(socket, PollFlags::IN)));
         let _ = poll(&mut polled, until.as_ref());
-        let has_news = polled.get(1).is_some_and(|socket| !socket.revents().is_empty());
-        drop(polled);
         signal.rest();
-        if !has_news {
-            return None;
-        }
+    }
+
+    /// Takes the notifications. Those that arrived during a read are in libpq's queue, and no longer on the socket.
+    fn news(&mut self) -> Option<Input> {
         match self.connection.as_mut().map(Connection::notifications) {
             Some(Ok(all)) if all.is_empty() => None,
             Some(Ok(all)) => Some(Input::News { is_free: all.iter().any(|word| word == FREE) }),

@@ -1,13 +1,10 @@
 //! Tests of the schema's migration and of the checks on connections, on real databases.
 
-use std::sync::Arc;
-
 use tempfile::TempDir;
 
 use super::*;
 use crate::consensus::lease::history::Fault;
-use crate::edge::database::postgres::history::{Guard, Survey};
-use crate::edge::database::postgres::memory::MemoryFiles;
+use crate::edge::database::postgres::history::Survey;
 
 const FIRST_SCHEMA: &str = include_str!("../../../../../tests/released/postgres-9a46b5d.sql");
 

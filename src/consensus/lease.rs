@@ -166,8 +166,7 @@ impl LeaseReplica {
             io::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
             io::Input::Released => {
                 self.yielding(|giving| giving.released = true);
-                // An early claim finds out who the next holder is.
-                self.claim_at = now + self.times.refresh / 10;
+                self.claim_at = now + self.times.successor_gap();
             }
             io::Input::Read { began, entries, is_end } => self.on_read(now, began, &entries, is_end),
             io::Input::Snapshot(meta, state) => self.on_snapshot(now, &meta, &state),

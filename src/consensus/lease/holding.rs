@@ -37,6 +37,8 @@ impl LeaseReplica {
         let refresh = self.times.refresh;
         let wait = match self.role {
             Role::Standby => refresh - refresh / 10 + self.rng.jitter(refresh / 5),
+            // A transfer or a stop waits for the next holder.
+            Role::Yielding(Handover { call: Some(_), released: true, .. }) => self.times.successor_gap(),
             _ => refresh,
         };
         self.claim_at = now + wait;

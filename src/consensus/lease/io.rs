@@ -31,6 +31,11 @@ impl LeaseTimes {
     pub(crate) fn news_gap(self) -> Duration {
         self.refresh / NEWS_GAP_PARTS
     }
+
+    /// Returns the interval at which a server that has released the lease asks who holds it now.
+    pub(crate) fn successor_gap(self) -> Duration {
+        self.refresh / 10
+    }
 }
 
 impl Default for LeaseTimes {

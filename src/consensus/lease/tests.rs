@@ -265,6 +265,24 @@ fn the_lease_goes_back_once_the_server_answers_nothing_more() {
     assert!(!rig.notices.contains(&Notice::Overtaken) && rig.replica.leadership().leader == Some(OTHER));
 }
 
+// A stopping server waits only a second for its successor, and then fails the calls that it holds.
+#[test]
+fn a_former_holder_soon_finds_a_slow_successor() {
+    let mut rig = Rig::leading();
+    rig.input(Input::Raft(raft::Input::ChangeMember { id: CallId(1), change: MemberChange::AddLearner(OTHER) }));
+    rig.write();
+    rig.input(Input::Transfer { id: CallId(2), to: None });
+    rig.input(Input::Lease(io::Input::StoodDown));
+    rig.input(Input::Lease(io::Input::Released));
+    let released = rig.now;
+    for _ in 0..3 {
+        rig.claimed(Claim::Others { epoch: Term(1), replica: ME, address: String::new(), is_valid: false, expiry: 1 });
+    }
+    rig.overtaken();
+    assert_eq!(rig.replica.leadership().leader, Some(OTHER));
+    assert_eq!(rig.now.since(released), Duration::from_millis(400));
+}
+
 // R7.17
 #[test]
 fn a_returning_holder_takes_its_time_from_the_log() {

@@ -50,8 +50,6 @@ const VERDICT_WAIT: Duration = Duration::from_secs(1);
 
 const UNPUBLISHED: &str = "services_unpublished";
 
-const TOO_MANY: &str = "a node has at most 256 instances, with 1 MiB of tags, until all servers are upgraded";
-
 /// An instance as a publication names it.
 #[derive(Debug)]
 struct Named {
@@ -66,8 +64,6 @@ struct Named {
 #[derive(Debug)]
 struct Sent {
     instances: Vec<Named>,
-    /// The instances that no publication has room for.
-    left_out: Vec<Named>,
     covered: Option<Vec<[u64; 2]>>,
 }
 
@@ -90,10 +86,8 @@ pub(super) struct Publisher {
     due: Option<Instant>,
     part_due: Option<Instant>,
     pass: Option<Pass>,
-    /// The revision of the stored instances after the last publication, unless the servers have given none.
+    /// The revision of the stored instances after the last publication.
     part_revision: Option<u64>,
-    /// Whether the servers have refused a part, and have given no revision since.
-    lacks_parts: bool,
     /// The earliest time to which a change of health may advance it.
     not_before: Instant,
     /// The end of its wait for verdicts, once that has begun.
@@ -210,7 +204,7 @@ impl Publisher {
             (self.due, self.is_sent, self.part_revision) = (None, true, None);
             (self.has_sent_tokens, self.has_sent_checks, checks.unpublished.is_all) = (false, false, false);
             let whole = Selection::whole(checks);
-            let is_whole = whole.keys.len() == checks.instances().len() || self.lacks_parts;
+            let is_whole = whole.keys.len() == checks.instances().len();
             pass.next = (!is_whole).then_some(0);
             self.pass = Some(pass);
             if is_whole {
@@ -247,10 +241,8 @@ impl Publisher {
             let id = consul_id(definition, info.setup, Some(info.address));
             Named { hash: id_hash(&id), id, fields: describe(definition) }
         };
-        let left_out =
-            checks.instances().iter().take_while(|_| covered.is_none()).skip(keys.len()).map(named).collect();
         let method = if covered.is_some() { methods::ServicePublishPart::NAME } else { methods::ServicePublish::NAME };
-        self.in_flight = Some(Sent { instances: selected().map(named).collect(), left_out, covered });
+        self.in_flight = Some(Sent { instances: selected().map(named).collect(), covered });
         step.actions.push(Action::Call {
             channel: Channel::Services,
             method,
@@ -320,16 +312,11 @@ impl Publisher {
         let answer = match decode::<ServicePublishResponse>(result) {
             Ok(answer) if !answer.is_outdated => answer,
             Ok(_) => return self.begin_anew(step.now),
-            Err(Refusal { kind: ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade, .. }) if sent.covered.is_some() => {
-                self.lacks_parts = true;
-                return self.begin_anew(step.now);
-            }
             Err(error) => return self.on_error(step, &sent, error),
         };
         let (index, is_of_change) = (answer.meta.index, self.pass.is_none());
         self.revision = self.revision.max(index);
         self.part_revision = answer.revision.map(|before| if index > 0 { index } else { before });
-        self.lacks_parts &= answer.revision.is_none();
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.verdict.as_ref().is_none_or(String::is_empty)) {
             pass.verdict.clone_from(&answer.token_refusal);
         }
@@ -406,7 +393,7 @@ impl Publisher {
         let reasons: BTreeMap<u64, &str> = refused.iter().map(|one| (one.position, &*one.reason)).collect();
         let by_servers = (0..).zip(sent.instances).filter_map(|(position, one)| Some((one, *reasons.get(&position)?)));
         let mut new = BTreeMap::new();
-        for (instance, reason) in by_servers.chain(sent.left_out.into_iter().map(|one| (one, TOO_MANY))) {
+        for (instance, reason) in by_servers {
             let words = wording(reason);
             if before.get(&instance.hash).is_none_or(|(old, said)| (&old.fields, said) != (&instance.fields, &words)) {
                 new.entry(reason).and_modify(|(_, others)| *others += 1).or_insert((instance.fields.clone(), 0));

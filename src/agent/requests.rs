@@ -145,7 +145,7 @@ impl HostInfo<'_> {
         self.status_update(AgentFields { leaving, ..self.agent() })
     }
 
-    /// Returns the body of the Node.UpdateStatus that removes the node. Older servers take it for a stop.
+    /// Returns the body of the Node.UpdateStatus that removes the node.
     pub(super) fn departure(self) -> Arc<[u8]> {
         self.status_update(AgentFields { leaving: true, departs: true, ..self.agent() })
     }

@@ -163,7 +163,7 @@ fn sum_of_few(mut sizes: impl Iterator<Item = u64>, most: usize) -> Option<u64> 
 /// metadata. Returns `None` for any other read, and if there are more than `most`.
 fn selection_bytes(body: &[u8], state: &State, most: usize) -> Option<u64> {
     let CatalogRequest { view, name, node_meta, .. } = CatalogRequest::from_bytes(body).ok()?;
-    let view = view::base(&view);
+    let view = view.as_str();
     let of_node = |node: &Arc<Node>| {
         INSTANCE_BYTES + (node.rest.len() + state.node_report(&node.id).map_or(0, |it| it.checks.bytes())) as u64
     };
@@ -258,7 +258,7 @@ pub(super) fn var_list_bytes(body: &[u8], state: &State) -> u64 {
 }
 
 fn view_of(body: &[u8]) -> &str {
-    view::base(text_at(body, &["View"]).unwrap_or_default())
+    text_at(body, &["View"]).unwrap_or_default()
 }
 
 fn views_one_service(view: &str) -> bool {

@@ -29,9 +29,8 @@ use crate::wire::methods::{self as declared, RpcMethod};
 pub(crate) enum Need {
     NodeConn,
     NodeHeard,
-    /// [`Need::Parts`], and the reasons for which instances may not grow.
+    /// The reasons for which instances may not grow.
     FreeSpace,
-    Parts,
     HistorySpace,
     AllWaiters,
     Waiters,
@@ -313,7 +312,7 @@ methods! {
     CatalogBatch Heavy agentless small(cost::never) => service::agentless::batch, "management" new, COMMON;
     CatalogDeregister Heavy agentless => service::agentless::deregister, "node:write" new,
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    CatalogRegister Heavy agentless needs(Need::Parts) => service::agentless::register, "node:write" new,
+    CatalogRegister Heavy agentless => service::agentless::register, "node:write" new,
         Audit::with(&[Name("Node")]);
     HoldfastConnections Light needs(Need::Connections) at_relay(RelayRequest::Connections) =>
         operator::raft::connections, "operator:read" new, COMMON;

@@ -328,8 +328,6 @@ pub struct Ctx {
     /// Session ID and sequence number of the current write. A generated lock ID derives from them, so a retry gets the
     /// same.
     pub stamp: Option<Arc<WriteStamp>>,
-    /// For a publication, whether every server is known to take parts, and thus nodes with more than 256 instances.
-    pub takes_parts: bool,
     /// For a parked query that runs again, the value of its last `Park::shown`.
     pub shown: Option<outcome::Shown>,
     /// Credentials of the servers linked to this one, by server ID. None is empty.
@@ -401,7 +399,6 @@ impl Ctx {
             seed: 0,
             stamp: None,
             shown: None,
-            takes_parts: false,
             passes: Arc::default(),
             signer: None,
             is_abandoned: None,

@@ -18,8 +18,7 @@ pub(crate) const DATA: Cap = Cap(48);
 pub(crate) const RESULTS: Cap = Cap(8);
 /// The history of variables, which uses a part of [`DATA`] while the data does not need it.
 pub(crate) const HISTORY: Cap = Cap(16);
-/// The history in an operator's snapshot, which must also fit into a restore beside other data. The live history has
-/// this cap too while a member is too old to share it fairly.
+/// The history in an operator's snapshot, which must also fit into a restore beside other data.
 pub(crate) const SMALL_HISTORY: Cap = Cap(3);
 /// The tokens of logins, which are part of [`DATA`].
 pub(crate) const LOGINS: Cap = Cap(12);

@@ -38,8 +38,6 @@ pub(super) fn read(
         let first = client.open_stream(method, &request).and_then(|mut stream| Ok((next(&mut stream)?, stream)));
         match first {
             Err(error) if error.kind() == ErrorKind::UnknownMethod => return Ok(false),
-            // A follower has passed the call to a leader that lacks the method.
-            Ok((part, _)) if ErrorKind::of_reply(&part.error_msg) == ErrorKind::UnknownMethod => return Ok(false),
             Ok((part, _)) if part.error_code == 429 && pauses.wait(deadline) => {}
             first => break first?,
         }

@@ -1,4 +1,4 @@
-//! The recovery key and the name of the cluster. Archives have neither in their state, so that 0.1.3 reads them.
+//! The recovery key and the name of the cluster. Archives have neither in their state.
 
 use std::sync::Arc;
 

@@ -88,8 +88,8 @@ pub struct Meta {
 }
 
 /// The warning about a snapshot that does not carry all the keys that it needs.
-pub(crate) const LACKS_KEYS: &str = "this snapshot does not carry all its keys, as before all servers are upgraded: keep a \
-                                     copy of the directory keyring from a server's data directory";
+pub(crate) const LACKS_KEYS: &str = "this snapshot does not carry all its keys: keep a copy of \
+                                     the directory keyring from a server's data directory";
 
 /// The keys of the key ring in a snapshot.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

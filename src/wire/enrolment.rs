@@ -108,8 +108,6 @@ wire_structs! {
         join_token: String = "JoinToken",
         /// The IDs of the members, for a server.
         member_ids: Vec<String> = "MemberIDs",
-        /// Whether the server has looked for the request's join token. Version 0.1.3 reads this.
-        has_checked_token: bool = "CheckedToken",
         /// Whether the cluster lists the request's join token, whatever its status.
         lists_token: bool = "ListsToken",
         /// Whether the cluster has made that token, even if it has forgotten it or has been rebuilt since.
@@ -179,10 +177,6 @@ wire_structs! {
         founder: String = "Founder",
         /// Whether the servers keep the certificates of a CA that could not sign its successor.
         is_in_handover: bool = "Handover",
-        /// Always true. Without it, the command line of 0.1.3 refuses to give machines permissions or an expiry.
-        supports_terms: bool = "SupportsTerms",
-        /// Always true. Without it, the command line of 0.1.3 refuses to grant Consul's keys.
-        supports_keys: bool = "SupportsKeys",
         ..meta: QueryMeta,
     }
     /// A join token, as Holdfast.JoinTokenList shows it.

@@ -120,7 +120,7 @@ pub enum RaftFrame {
     },
     /// Confirms that the oldest unconfirmed fragment with `wants_ack` has arrived.
     FragmentAck,
-    /// The callers that wait for locks at the sender, which leads. Sent only if [`Hello::takes_lock_waiters`].
+    /// The callers that wait for locks at the sender, which leads.
     LockWaiters {
         /// The sender's term.
         term: u64,
@@ -212,11 +212,11 @@ pub struct Hello {
     pub acknowledged: Vec<Acknowledged>,
     /// The servers that the sender has been linked to at its present address.
     pub met: Vec<MetServer>,
-    /// Always true, because version 0.1.3 sends no [`RaftFrame::Fragment`] otherwise.
+    /// Always true. The field keeps the positions of those after it.
     pub takes_fragments: bool,
     /// The sender's effective `limits.memory`.
     pub memory_bytes: u64,
-    /// Whether the sender knows [`RaftFrame::LockWaiters`].
+    /// Always true, because version 0.1.4 sends no [`RaftFrame::LockWaiters`] otherwise.
     pub takes_lock_waiters: bool,
     /// Whether the sender has dialled an address that it only remembers, and that its configuration does not name.
     pub is_guessing: bool,

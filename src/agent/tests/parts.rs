@@ -62,10 +62,10 @@ fn new_agent() -> Agent {
 }
 
 impl Rig {
-    fn with_server(takes_parts: bool) -> Rig {
+    fn with_server() -> Rig {
         let mut rig = Rig { agent: new_agent(), ..Rig::new(setup()) };
         rig.run(Duration::ZERO);
-        let ctx = Ctx { takes_parts, ..api::tests::World::new().ctx };
+        let ctx = api::tests::World::new().ctx;
         let mut server = Server { state: State::new(), ctx, largest_entry: 0 };
         server.write(Command::NodeRegister { node: rig.registrations().remove(0).node.raw });
         rig.server = Some(server);
@@ -122,7 +122,7 @@ impl Rig {
 
 #[test]
 fn a_full_node_is_published_in_small_entries_and_a_change_carries_only_its_instance() {
-    let mut rig = Rig::with_server(true);
+    let mut rig = Rig::with_server();
     let mut all: Vec<_> = (1..SERVICES_PER_NODE_MAX).map(|nth| instance(nth, 80)).collect();
     rig.register(&all);
     rig.run(seconds(3));
@@ -142,22 +142,9 @@ fn a_full_node_is_published_in_small_entries_and_a_change_carries_only_its_insta
 }
 
 #[test]
-fn a_node_keeps_the_old_limit_until_all_servers_take_parts() {
-    let mut rig = Rig::with_server(false);
-    rig.register(&Vec::from_iter((1..300).map(|nth| instance(nth, 80))));
-    rig.publish();
-    assert_eq!((rig.stored().state.instance_count_on("node"), rig.conditions()), (256, vec!["services_refused"]));
-    assert!(rig.agent.is_refused("i256") && !rig.agent.is_refused("i255"));
-    rig.stored().ctx.takes_parts = true;
-    rig.run(seconds(60));
-    rig.assert_published();
-    assert_eq!(rig.conditions(), [""; 0]);
-}
-
-#[test]
 fn random_changes_reach_the_servers_whatever_else_writes_there() {
     for (seed, count) in (0..).zip([3, 40, 260]) {
-        let (mut rig, mut rng) = (Rig::with_server(true), Rng::from_seed(seed));
+        let (mut rig, mut rng) = (Rig::with_server(), Rng::from_seed(seed));
         let mut all: Vec<_> = (0..count).map(|nth| instance(nth, 80)).collect();
         rig.register(&all);
         for _ in 0..40 {

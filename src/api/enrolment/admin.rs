@@ -246,16 +246,7 @@ pub(in crate::api) fn read_authority(request: &Call<'_, CaRead>, state: &State, 
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
-    Ok(request.reply(&AuthorityResponse {
-        authorities,
-        generation,
-        servers,
-        founder,
-        is_in_handover,
-        supports_terms: true,
-        supports_keys: true,
-        meta,
-    }))
+    Ok(request.reply(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, meta }))
 }
 
 pub(in crate::api) fn rotate_authority(request: &Call<'_, CaRotate>, state: &State, ctx: &Ctx) -> HandlerResult {

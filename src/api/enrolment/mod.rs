@@ -273,7 +273,6 @@ pub(super) fn renew(request: &Call<'_, EnrolmentRenew>, state: &State, ctx: &Ctx
         servers: server_addresses(ctx),
         is_from_leader: ctx.is_leader,
         member_ids: members.map(|server| server.id.clone()).collect(),
-        has_checked_token: asks,
         lists_token,
         has_made_token: lists_token || (asks && is_remembered()),
         ..issued

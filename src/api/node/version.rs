@@ -9,7 +9,7 @@ pub(in crate::api) const CALLS: &str = "0.8.0-rc1";
 pub(super) const IDENTITY: &str = "1.11.0-beta.1";
 
 /// The oldest release of holdfast that this one works with.
-pub(crate) const OLDEST_PEER: &str = "0.1.3";
+pub(crate) const OLDEST_PEER: &str = "0.1.4";
 
 /// Maximum length of a version in bytes.
 const MAX_BYTES: usize = 64;

@@ -62,10 +62,9 @@ pub(in crate::api) fn register(request: &Call<'_, CatalogRegister>, state: &Stat
     let stored = state.agentless_node(&new.node);
     let is_known = |id: &str| stored.is_some_and(|node| state.instance_with_id(&node.id, id).is_some());
     let is_added = new.instance.as_ref().is_some_and(|it| !is_known(&it.details.id));
-    let others =
-        stored.map_or(0, |node| state.instance_count_on(&node.id)) - usize::from(new.instance.is_some() && !is_added);
+    let count = stored.map_or(0, |node| state.instance_count_on(&node.id));
     // Registrations in flight may fill the node before this one is applied.
-    let is_large = new.instance.is_some() && (others >= FIRST_INSTANCES_MAX || (is_added && ctx.takes_parts));
+    let is_large = is_added || (new.instance.is_some() && count > FIRST_INSTANCES_MAX);
     let namespace = namespace.clone();
     let command = if is_large || takes_id {
         let steps = vec![CatalogStep { registration: Some(new), definitions, takes_id, ..CatalogStep::default() }];

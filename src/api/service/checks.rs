@@ -150,10 +150,9 @@ pub(super) fn serf_row<'a>(node: &'a str, is_alive: bool, caveat: &'a str) -> Ch
 ///
 /// Clients judge an instance by checks alone, and Consul has none for a drain or a refusal. So unless a critical check
 /// that the caller sees explains the instance's reason, its rows have that reason and are critical if it gets no
-/// traffic. An instance without a check then gets one, as it always does if only the summary of its checks is stored.
+/// traffic. An instance without a check then gets one.
 pub(super) fn consul_rows(
     instance: &Instance,
-    has_only_summary: bool,
     stands_in: bool,
     sees_node_checks: bool,
 ) -> impl Iterator<Item = CheckRow<'_>> {
@@ -163,7 +162,7 @@ pub(super) fn consul_rows(
     let is_overruled = !reason.is_empty() && !is_explained;
     let placeholder = CheckRecord { status: Some(instance.checks.worst()), ..CheckRecord::default() };
     let is_omitted = instance.checks.is_omitted();
-    let needs_placeholder = is_omitted || (instance.checks.is_empty() && (is_overruled || has_only_summary));
+    let needs_placeholder = is_omitted || (instance.checks.is_empty() && is_overruled);
     let placeholder = needs_placeholder.then_some(placeholder);
     instance.checks.iter().filter(move |_| !is_omitted).chain(placeholder).map(move |mut record| {
         if is_overruled {

@@ -21,7 +21,6 @@ use crate::state::service::{Instance, ServiceUsage};
 use crate::state::weight::Row;
 use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
-use crate::wire::class::ErrorKind;
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
@@ -49,15 +48,7 @@ fn service_key(name: &InstanceName, details: Option<&InstanceDetails>) -> Servic
 type Grant = Result<Authorization, AuthError>;
 
 /// Returns the stored instances that a part replaces.
-fn covered_by_part<'a>(
-    covered: &[u64],
-    node: &Node,
-    state: &'a State,
-    ctx: &Ctx,
-) -> Result<Vec<&'a Instance>, HandlerError> {
-    if !ctx.takes_parts && state.instance_count_on(&node.id) <= PUBLISHED_INSTANCES_MAX {
-        return Err(HandlerError::new(ErrorKind::NeedsUpgrade, "all servers must run this version first"));
-    }
+fn covered_by_part<'a>(covered: &[u64], node: &Node, state: &'a State) -> Result<Vec<&'a Instance>, HandlerError> {
     let (ranges, []) = covered.as_chunks() else { return Err(coded(400, "the covered hashes must be pairs")) };
     if !covered.is_sorted() {
         return Err(coded(400, "the covered hashes must ascend"));
@@ -92,13 +83,10 @@ pub(in crate::api) fn publish<M: RpcMethod<Request = ServicePublishRequest>>(
     let (is_part, stored_revision) =
         (TypeId::of::<M>() == TypeId::of::<ServicePublishPart>(), state.services_revision(&node.id));
     let stored = match is_part {
-        true => covered_by_part(&covered, node, state, ctx)?,
+        true => covered_by_part(&covered, node, state)?,
         false => state.instances_on(&node.id).map(Arc::as_ref).collect(),
     };
-    let mut reply = ServicePublishResponse {
-        revision: (is_part || ctx.takes_parts).then_some(stored_revision),
-        ..Default::default()
-    };
+    let mut reply = ServicePublishResponse { revision: Some(stored_revision), ..Default::default() };
     if revision.is_some_and(|expected| expected != stored_revision) {
         return Ok(body(&ServicePublishResponse { is_outdated: true, ..reply }));
     }

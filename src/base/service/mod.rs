@@ -24,7 +24,6 @@ use super::host::Host;
 /// Maximum number of instances that one node publishes.
 pub(crate) const SERVICES_PER_NODE_MAX: usize = 4096;
 /// Maximum number of instances in one publication and thus in one log entry, and of their checks with their maintenances.
-/// Servers of 0.1.3 allow a node no more.
 pub(crate) const PUBLISHED_INSTANCES_MAX: usize = 256;
 pub(crate) const PUBLISHED_CHECKS_MAX: usize = 6 * PUBLISHED_INSTANCES_MAX;
 /// Maximum length of the reason why a check fails, in bytes.

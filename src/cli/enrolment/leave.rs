@@ -17,7 +17,7 @@ use crate::wire::enrolment::LeaveResponse;
 use super::machine::Machine;
 use super::{explained, wait_for};
 
-const REVOKE: &str = "if the servers are gone or older than 0.1.4, use \"holdfast enrolment revoke\" and stop the unit";
+const REVOKE: &str = "if the servers are gone, use \"holdfast enrolment revoke\" and stop the unit";
 
 /// Runs the command. A repetition succeeds too.
 ///

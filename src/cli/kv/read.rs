@@ -208,15 +208,7 @@ pub(super) fn values_at_one_index(
         }
         each(&page)
     })?;
-    if is_streamed {
-        return Ok(());
-    }
-    // Servers of 0.1.3 have only pages, each of which has the index of the last change under the prefix.
-    let mut index = None;
-    pages(context, KvListRequest::default(), prefix, |page| match *index.get_or_insert(page.meta.index) {
-        first if first == page.meta.index => each(page),
-        _ => Err(Failure::Other("keys were written meanwhile: stop the writers, or upgrade the servers".to_owned())),
-    })
+    is_streamed.then_some(()).ok_or_else(|| Failure::Other("this server cannot export keys".to_owned()))
 }
 
 /// Calls `each` with every page of a list.

@@ -8,21 +8,16 @@ use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
 use crate::server::tasks::history::Retention;
 use crate::state::State;
+use crate::wire::entry::Command;
 use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
-use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
-    /// Returns whether every member knows the commands that share the history's room fairly.
-    pub(super) fn trims_fairly(&self, state: &State) -> bool {
-        state.records_losses() || self.peers.check_all_support(state, CommandTag::HistoryTrim as u64).is_ok()
-    }
-
     pub(super) fn history_space(&self, state: &State) -> HistorySpace {
         if !self.ctx.server.keeps_history {
             return HistorySpace::default();
         }
-        let cap = if self.trims_fairly(state) { portions::HISTORY } else { portions::SMALL_HISTORY };
-        let mut free_space = room_in_memory(smallest_limit(&self.ctx).0, cap, self.restores.needed_bytes());
+        let mut free_space =
+            room_in_memory(smallest_limit(&self.ctx).0, portions::HISTORY, self.restores.needed_bytes());
         // With a shared log, the snapshots are in the database.
         if !self.settings.shares_log {
             free_space.most =
@@ -45,7 +40,7 @@ impl Server {
         (self.ctx.is_leader && state.version_count() > 0 && self.space.takes_deletions()).then(|| Retention {
             time: self.settings.history_time,
             bytes_max: self.history_bytes_max(state),
-            is_fair: self.ctx.server.keeps_history && self.trims_fairly(state),
+            is_fair: self.ctx.server.keeps_history,
         })
     }
 
@@ -58,8 +53,7 @@ impl Server {
         };
         let Some(write) = write.filter(|_| self.ctx.server.keeps_history) else { return command };
         let limits = HistoryLimits { versions: self.settings.history_versions, bytes: self.history_bytes_max(state) };
-        let versioned =
-            Versioned { command: Box::new(command), terms: VersionTerms { author: write.author.clone(), limits } };
-        if self.trims_fairly(state) { Command::VersionedFairly(versioned) } else { Command::Versioned(versioned) }
+        let terms = VersionTerms { author: write.author.clone(), limits };
+        Command::VersionedFairly(Versioned { command: Box::new(command), terms })
     }
 }

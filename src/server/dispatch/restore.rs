@@ -36,7 +36,7 @@ impl Server {
         });
         // The restore can record that it replaces the history only where losses are recorded.
         let has_history = result.as_ref().is_ok_and(|it| it.newest_command >= CommandTag::HistoryReseal as u64);
-        if has_history && !state.records_losses() && self.trims_fairly(&state) {
+        if has_history && !state.records_losses() {
             self.writes.propose_own(Command::HistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
         }
         let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());

@@ -25,7 +25,7 @@ pub(in crate::server) const OWN_SERVER_OUTSIDE: &str = "the server in this proce
 /// The facts by which a process recognizes its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::server) struct OwnCluster {
-    /// The cluster's ID. It is empty before the cluster has formed, and while all servers run version 0.1.3.
+    /// The cluster's ID. It is empty before the cluster has formed.
     pub(in crate::server) id: String,
     /// The IDs of its servers.
     pub(in crate::server) servers: Vec<String>,

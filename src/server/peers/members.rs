@@ -24,7 +24,7 @@ use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::class::server::REMOVED;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
-use crate::wire::entry::{Command, CommandTag, NEWEST_COMMAND};
+use crate::wire::entry::{Command, NEWEST_COMMAND};
 use crate::wire::raft::{RaftFrame, ServerHello};
 
 use super::PeerEvent;
@@ -337,9 +337,7 @@ impl Peers {
         }
         let state = cx.current_state.load_full();
         // With a shared log, a server that reads of its removal stays out.
-        let lets_return = !cx.settings.shares_log
-            && (cx.settings.like_consul.has_consul_membership
-                || self.check_all_support(&state, CommandTag::ServersMayReturn as u64).is_ok());
+        let lets_return = !cx.settings.shares_log;
         let (wall, is_leaving) = (cx.ctx.wall, cx.shutdown.is_going());
         let look = MemberCheck { now, wall, state: &state, settings: cx.settings, lets_return, is_leaving };
         self.note_stability(&look);

@@ -449,8 +449,7 @@ impl Peers {
         let frame = RaftFrame::LockWaiters { term: cx.leader.known.term.0, waiters };
         for (_, peer) in self.machine.peer_table.peers() {
             let replica = peer.server.replica;
-            let takes = self.is_member(replica) && peer.hello.as_ref().is_some_and(|hello| hello.takes_lock_waiters);
-            if let Some(conn) = self.machine.links.to_replica(replica).filter(|_| takes) {
+            if let Some(conn) = self.machine.links.to_replica(replica).filter(|_| self.is_member(replica)) {
                 cx.with_conn(conn, |now, c| c.send_raft(now, &frame));
             }
         }

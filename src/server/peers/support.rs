@@ -10,7 +10,7 @@ use crate::wire::entry::server::split_build;
 use super::Peers;
 
 /// The newest command of the oldest release that can be a member.
-pub(super) const SUPPORTED_BY_ALL: u64 = CommandTag::HistoryReseal as u64;
+pub(super) const SUPPORTED_BY_ALL: u64 = CommandTag::HistoryTrim as u64;
 
 impl Peers {
     /// Checks that every member is known to support the command with the tag `command`.

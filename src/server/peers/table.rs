@@ -54,7 +54,6 @@ pub(in crate::server) struct HelloInfo {
     pub(in crate::server) newest_command: u64,
     /// The server's `limits.memory`.
     pub(super) memory_bytes: u64,
-    pub(super) takes_lock_waiters: bool,
     /// The server's latest addresses.
     pub(super) addresses: Vec<String>,
 }
@@ -157,7 +156,6 @@ impl PeerTable {
             rules: hello.rules.clone().unwrap_or_default(),
             newest_command: hello.newest_command,
             memory_bytes: hello.memory_bytes,
-            takes_lock_waiters: hello.takes_lock_waiters,
             addresses: hello.addresses.clone(),
         });
         peer.heard = Some(now);

@@ -136,7 +136,7 @@ pub(in crate::server) struct Discovery {
     nomad_addresses: BTreeSet<Arc<str>>,
     /// The facts by which that table's cluster is recognized.
     cluster: OwnCluster,
-    /// Whether a server of that cluster has named its datacenter, which those of Nomad and of 0.1.3 do not.
+    /// Whether a server of that cluster has named its datacenter, which Nomad's do not.
     is_identified: bool,
     /// Whether that table is from a server that has no cluster yet.
     is_unformed: bool,
@@ -384,7 +384,7 @@ impl Discovery {
     /// Records the identity of a table's cluster, and returns its servers.
     fn adopt(&mut self, table: &ServersResponse) -> Vec<Neighbour> {
         self.has_changed_cluster |= !self.cluster.has(table);
-        // A server of 0.1.3 does not name the cluster that others have named.
+        // A server that has lost its data does not name the cluster that others have named.
         if !table.cluster.is_empty() || !self.cluster.has(table) {
             (self.cluster.id, self.is_identified) = (table.cluster.clone(), !table.datacenter.is_empty());
         }

@@ -34,7 +34,7 @@ pub(in crate::server) struct Retention {
     /// `variables.history_time`.
     pub(in crate::server) time: Duration,
     pub(in crate::server) bytes_max: u64,
-    /// Whether `HistoryTrim` makes room. Otherwise the oldest versions go.
+    /// Whether `HistoryTrim` makes room. If the history is turned off, the oldest versions go instead.
     pub(in crate::server) is_fair: bool,
 }
 

@@ -32,7 +32,7 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
     let (mut past, mut earlier) = (BTreeMap::from([(0, Model::new())]), VecDeque::<State>::new());
     for ((index, after), step) in oracle.indexes().zip(oracle.states()).zip(steps) {
         let mut entry = oracle.entry(index);
-        let limits = entry.as_mut().and_then(|entry| versioned(&mut entry.command)).map(|it| it.0.terms.limits);
+        let limits = entry.as_mut().and_then(|entry| versioned(&mut entry.command)).map(|it| it.terms.limits);
         // The size to which the entry shrinks the history, and the state before it does so.
         let (mut trim, mut room) = (None, None);
         match (&step.restored, &step.command) {
@@ -54,15 +54,13 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
                     versions.drain(..versions.len().saturating_sub(most));
                 }
                 if let Some(entry) = &mut entry
-                    && let Some((write, is_fair)) = versioned(&mut entry.command)
+                    && let Some(write) = versioned(&mut entry.command)
                 {
                     let bytes = std::mem::replace(&mut write.terms.limits.bytes, u64::MAX).max(before.history_bytes());
                     let mut roomy = before.clone();
                     roomy.apply(Index(index), Term(0), entry);
                     let deletes = |op: &VarOp| matches!(op.kind, VarOpKind::Delete | VarOpKind::DeleteCas);
-                    if !is_fair {
-                        room = Some((bytes, roomy));
-                    } else if roomy.history_bytes() > bytes && !apply.ops.iter().all(deletes) {
+                    if roomy.history_bytes() > bytes && !apply.ops.iter().all(deletes) {
                         trim = Some((bytes - bytes / 16, roomy));
                     }
                 }
@@ -87,7 +85,7 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
         }
         model.retain(|_, versions| !versions.is_empty());
         let found = kept_in(&after);
-        // After the earlier commands, versions may be missing only if the room would not hold them all.
+        // After an expiry, versions may be missing only if the room would not hold them all.
         let is_crowded = room.as_ref().is_some_and(|(room, roomy)| roomy.history_bytes() > *room);
         let is_end =
             |(path, versions): (&String, &Vec<Kept>)| model.get(path).is_some_and(|all| all.ends_with(versions));
@@ -107,12 +105,11 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
     }
 }
 
-/// Returns the write with versions that a command carries, and whether it makes room fairly.
-fn versioned(command: &mut Command) -> Option<(&mut Versioned, bool)> {
+/// Returns the write with versions that a command carries.
+fn versioned(command: &mut Command) -> Option<&mut Versioned> {
     match command {
         Command::WithSecrets(with) => versioned(&mut with.command),
-        Command::Versioned(write) => Some((write, false)),
-        Command::VersionedFairly(write) => Some((write, true)),
+        Command::VersionedFairly(write) => Some(write),
         _ => None,
     }
 }

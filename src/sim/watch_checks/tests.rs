@@ -90,7 +90,7 @@ fn ask(view: &str, name: &str) -> CatalogRequest {
 
 fn in_rack(view: &str, name: &str) -> CatalogRequest {
     let node_meta = [("rack".into(), "r1".into())].into();
-    CatalogRequest { node_meta, ..ask(&[view, view::BY_NODE_META].concat(), name) }
+    CatalogRequest { node_meta, ..ask(view, name) }
 }
 
 fn narrow_queries() -> Vec<CatalogRequest> {

@@ -78,7 +78,7 @@ impl State {
     }
 }
 
-/// This section has no rows. Stored snapshots have it, and digests must match those of 0.1.3.
+/// This section has no rows. Stored snapshots have it, and digests must match those of 0.1.4.
 pub(in crate::state) const SECTION: Section = Section {
     tag: tag::AGENTLESS,
     name: "nodes without an agent",

@@ -39,13 +39,6 @@ pub(crate) mod view {
 
     /// The name for which [`MEMBERS`] has only the servers.
     pub(crate) const WAN: &str = "wan";
-    /// The end of the view in a request from version 0.1.3 that has `NodeMeta`. It means nothing.
-    pub(crate) const BY_NODE_META: &str = "?node-meta";
-
-    /// Returns a view without [`BY_NODE_META`].
-    pub(crate) fn base(view: &str) -> &str {
-        view.strip_suffix(BY_NODE_META).unwrap_or(view)
-    }
 }
 
 wire_structs! {

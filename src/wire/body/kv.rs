@@ -124,8 +124,6 @@ wire_structs! {
 
     /// Reply of Holdfast.KVApply and Holdfast.KVTxn.
     pub struct KvWriteResponse {
-        /// Always true. A forwarder of 0.1.3 sends batches only after a reply that begins with this field.
-        takes_batches: bool = "TakesBatches",
         /// Whether the conditions held, so that the operations took effect.
         applied: bool = "Applied",
         /// All operations that failed. Empty for the result of a `KvTxn` entry, which has only the first.
@@ -248,6 +246,6 @@ wire_structs! {
 impl KvWriteResponse {
     /// Returns the reply to a write without results.
     pub(crate) fn of(index: u64, applied: bool) -> KvWriteResponse {
-        KvWriteResponse { takes_batches: true, applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }
+        KvWriteResponse { applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }
     }
 }

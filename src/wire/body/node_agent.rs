@@ -19,8 +19,6 @@ pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
 pub(crate) const AGENT_VERSION: &str = "holdfast.version";
 /// The node attribute that is present if the agent sends pings.
 pub(crate) const PINGS: &str = "holdfast.pings";
-/// The end of the attribute `nomad.version` by which an agent of 0.1.3 says that only summaries of its checks are stored.
-pub(crate) const SUMMARIZED: &str = ".summarized";
 /// Interval between an agent's pings, and the longest to which a large fleet stretches it.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const PING_INTERVAL_MAX: Duration = Duration::from_millis(1250);

@@ -176,8 +176,6 @@ wire_structs! {
         has_consul_tokens: bool = "HasConsulTokens",
         /// Whether the token is one of Consul's, which has no further rights for being the agent's own.
         is_consul_token: bool = "ConsulToken",
-        /// Always true from a server. Without it, an agent of 0.1.3 refuses a service without a port, among others.
-        takes_no_port: bool = "NoPort",
         /// Whether the agent's node is drained.
         is_drained: bool = "Drained",
         /// The reason why the servers cannot store registrations, if any.

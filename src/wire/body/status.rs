@@ -96,9 +96,9 @@ wire_structs! {
             holder: String = "Holder",
             /// With an own CA: the index that the server has reached.
             index: u64 = "Index",
-            /// The cluster's ID. Empty from a server that has no cluster yet, and from version 0.1.3.
+            /// The cluster's ID. Empty from a server that has no cluster yet.
             cluster: String = "Cluster",
-            /// The answering server's datacenter. Empty from version 0.1.3.
+            /// The answering server's datacenter.
             datacenter: String = "Datacenter",
             /// Shows that the server has a gossip key, and which one, to a caller that has it too.
             proof: String = "Proof",

@@ -22,7 +22,7 @@ use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address, relea
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// The frame with which a server of 0.1.2 that has no cluster yet begins a link.
 const OLD_HELLO: &[u8] = include_bytes!("../../released/hello-0.1.2");
-const REMEDY: &str = "older than holdfast 0.1.3: go through 0.1.3 first, or upgrade all servers together";
+const REMEDY: &str = "older than holdfast 0.1.4: go through 0.1.4 first, or upgrade all servers together";
 
 /// Starts a server with this program, or with the one under test.
 fn run(cluster: &mut Cluster, at: usize, program: Option<&Path>) {
@@ -236,9 +236,9 @@ fn a_hello_of_0_1_2_is_refused_with_the_remedy_on_postgres() {
 }
 
 #[test]
-fn health_names_an_agent_of_0_1_2_and_stays_ok() {
+fn health_names_an_agent_of_0_1_3_and_stays_ok() {
     let server = Daemon::start("");
-    for (nth, version) in [(1, "1.10.0+holdfast.0.1.2"), (2, "1.10.0+holdfast.0.1.3"), (3, "1.1.2")] {
+    for (nth, version) in [(1, "1.10.0+holdfast.0.1.3"), (2, "1.10.0+holdfast.0.1.4"), (3, "1.1.2")] {
         let mut request = registration(&id(nth));
         request["Node"]["Name"] = json!(format!("web{nth}"));
         request["Node"]["Attributes"]["nomad.version"] = json!(version);
@@ -246,7 +246,7 @@ fn health_names_an_agent_of_0_1_2_and_stays_ok() {
     }
     until("the notice", || {
         let health = HttpClient::dial(server.http).get("/v1/holdfast/health").json();
-        let cause = "a version before 0.1.3 runs on 1 of the agents: web1";
+        let cause = "a version before 0.1.4 runs on 1 of the agents: web1";
         require(health["Conditions"][0]["Cause"] == cause && health["Status"] == "ok", health)
     });
 }

@@ -83,7 +83,6 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
         allows_by_default: ctx.server.acl_enabled && ctx.server.consul_allows,
         has_consul_tokens: state.consul_acl().views_from("").next().is_some(),
         is_consul_token: access.has_consul_token(state),
-        takes_no_port: true,
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
         misdirected: (asked == action::DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
@@ -96,7 +95,7 @@ pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, c
     args.name.make_ascii_lowercase();
     let (access, namespace) =
         (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
-    let view = view::base(&args.view);
+    let view = args.view.as_str();
     let may_ask = may_ask(&access.acl, view, &args.name, state, ctx);
     // As in Consul, a name that a valid token of Consul's may not read does not exist.
     if !may_ask && view != view::ALIAS && access.has_consul_token(state) {
@@ -316,9 +315,8 @@ impl<'a> Catalog<'a> {
     }
 
     fn checks_of(&self, instance: &'a Instance) -> impl Iterator<Item = Row<'a>> {
-        let is_summary = self.writer.has_only_summary(instance, || Machine::of(instance, self.state));
         let reads_node = self.writer.reads_node(&instance.node.name);
-        consul_rows(instance, is_summary, self.state.stands_in(instance), reads_node).map(Row::Check)
+        consul_rows(instance, self.state.stands_in(instance), reads_node).map(Row::Check)
     }
 
     fn passes(&self, row: Row<'a>) -> Result<bool, HandlerError> {
@@ -407,7 +405,7 @@ impl<'a> Catalog<'a> {
         if !self.args.instance.is_empty() {
             let instance = self.state.instance_with_id(machine.id(), &self.args.instance);
             let instance = instance.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service))?;
-            checks.extend(consul_rows(instance, false, self.state.stands_in(instance), true));
+            checks.extend(consul_rows(instance, self.state.stands_in(instance), true));
         }
         let results = checks.iter().map(|it| (it.record.status.unwrap_or(CheckStatus::Critical), it.id()));
         Some(results.max().unwrap_or_default())

@@ -7,7 +7,6 @@ use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
-use crate::wire::body::node_agent::SUMMARIZED;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::msgpack::owned;
 
@@ -71,9 +70,6 @@ pub(super) enum Row<'a> {
     Member(Machine<'a>, bool),
 }
 
-/// The end of the version of an agent whose instances are stored without checks, only as passing or failing.
-const SUMMARIZING_AGENT: &str = "+holdfast.0.1.1";
-
 /// Writes rows for one caller.
 #[derive(Clone, Copy)]
 pub(super) struct Writer<'a> {
@@ -97,12 +93,6 @@ impl<'a> Writer<'a> {
     fn push_check(self, check: CheckRow<'_>, out: &mut impl RowOutput) {
         let is_by_name = self.acl.has_consul_rules() && !check.record.definition.is_empty();
         check.push(self.writes_nodes || (is_by_name && self.acl.writes_consul_node(check.node)), out);
-    }
-
-    /// Whether an instance on this machine may have checks of which only the summary is stored.
-    pub(super) fn has_only_summary(self, instance: &Instance, machine: impl FnOnce() -> Machine<'a>) -> bool {
-        let says_so = |version: &str| version.ends_with(SUMMARIZING_AGENT) || version.ends_with(SUMMARIZED);
-        instance.checks.is_empty() && machine().node.is_some_and(|it| says_so(&it.version))
     }
 
     pub(super) fn push(self, row: Row<'a>, out: &mut impl RowOutput) {
@@ -194,7 +184,7 @@ impl<'a> Writer<'a> {
         });
         let serf = serf.map(|row| CheckRow { indexes: Some(indexes), ..row });
         let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, indexes));
-        let own = consul_rows(instance, self.has_only_summary(instance, || machine), stands_in, true);
+        let own = consul_rows(instance, stands_in, true);
         out.list(of_node.chain(own), push);
     }
 

@@ -20,7 +20,7 @@ fn ask(view: &str, name: &str) -> CatalogRequest {
 
 fn in_rack(rack: &str, request: CatalogRequest) -> CatalogRequest {
     let node_meta = [("rack".to_owned(), rack.to_owned())].into();
-    CatalogRequest { view: [&request.view, view::BY_NODE_META].concat(), node_meta, ..request }
+    CatalogRequest { node_meta, ..request }
 }
 
 fn checked(status: CheckStatus) -> CheckList {
@@ -328,25 +328,6 @@ fn the_liveness_of_a_namesake_wakes_the_watchers_of_nodes() {
         ["N1", "n2"].into_iter().for_each(|name| world.add_node(name, "r1"));
         assert!(world.wakes(request.clone(), |world| world.silence("N1")), "{}", request.view);
         assert!(!world.wakes(request, |world| world.silence("n2")));
-    }
-}
-
-#[test]
-fn the_summary_from_a_released_agent_reads_as_a_check() {
-    let mut world = world();
-    world.add_instance("web", Extras::default(), CheckList::default());
-    for (version, shown) in [
-        ("1.10.0+holdfast.0.1.1", "service:web:passing"),
-        ("1.10.0+holdfast.0.1.2.summarized", "service:web:passing"),
-        ("1.10.0+holdfast.0.1.2", ""),
-    ] {
-        let head = [("ID", "n1"), ("SecretID", "n1"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
-        let mut fields = head.map(|(key, value)| (key, text(value))).to_vec();
-        fields.push(("Attributes", texts(&[("nomad.version", version)])));
-        let register = Command::NodeRegister { node: Raw(map(&fields).into()) };
-        assert!(world.wakes(ask(view::SERVICE_CHECKS, "web"), |world| drop(world.write(register))));
-        assert_eq!(world.statuses(&ask(view::SERVICE_CHECKS, "web")), shown);
-        assert_eq!(world.statuses(&ask(view::SERVICE_HEALTH, "web")), format!("serfHealth:passing {shown}").trim());
     }
 }
 

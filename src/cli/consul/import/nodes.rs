@@ -279,12 +279,12 @@ fn apply(run: &Run<'_>, step: CatalogStep) -> Result<GenericResponse, client::Er
 }
 
 /// Returns whether the servers have made all these changes. Otherwise they have made none: they refuse one, find the
-/// batch too large, or take no batch from this token or in their version.
+/// batch too large, or take no batch from this token.
 fn apply_batch(run: &Run<'_>, changes: &[Change<Contents>]) -> Result<bool, Failure> {
     let request = BatchRequest { steps: changes.iter().map(step_of).collect(), write: run.context.write() };
     let Err(error) = run.client.invoke(methods::CatalogBatch, &request) else { return Ok(true) };
     match error.kind() {
-        ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade | ErrorKind::Denied => Ok(false),
+        ErrorKind::Denied => Ok(false),
         _ => rejection(error).map(|_| false),
     }
 }

@@ -142,7 +142,7 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
     if is_streamed {
         return Ok(tree);
     }
-    // Nomad's servers, and those of 0.1.3, give the variables only one by one.
+    // Nomad's servers give the variables only one by one.
     let index = || calls.index(namespace, &tree);
     let first_index = index()?;
     let mut names = match namespace {

@@ -40,18 +40,15 @@ impl Terms {
 
     /// Returns the reason, if any, not to follow a table's cluster. `was_member` says that the relay has followed it before.
     pub(super) fn objection(&self, table: &ServersResponse, was_member: bool) -> Option<String> {
-        // Only servers of Nomad and of 0.1.3 name no datacenter.
-        let is_old = table.datacenter.is_empty();
-        let other = self.datacenter.as_ref().filter(|own| !is_old && !own.eq_ignore_ascii_case(&table.datacenter));
+        // Only Nomad's servers name no datacenter.
+        let is_nomad = table.datacenter.is_empty();
+        let other = self.datacenter.as_ref().filter(|own| !is_nomad && !own.eq_ignore_ascii_case(&table.datacenter));
         if let Some(own) = other.filter(|_| !was_member) {
             let its: String = table.datacenter.chars().take(64).collect();
             return Some(format!("its datacenter is {its:?}, and this agent's is {own:?}"));
         }
         let (secret, challenge) = self.secret.as_ref()?;
-        match is_old {
-            true => (!was_member).then(|| "it cannot prove the key in encrypt until it is upgraded".to_owned()),
-            false => (table.proof != gossip_proof(secret, challenge, &table.cluster))
-                .then(|| "it does not have this agent's key in encrypt".to_owned()),
-        }
+        (table.proof != gossip_proof(secret, challenge, &table.cluster))
+            .then(|| "it does not have this agent's key in encrypt".to_owned())
     }
 }

@@ -104,14 +104,14 @@ mod tests {
     #[test]
     fn only_running_holdfast_agents_before_the_floor_are_named_until_their_upgrade() {
         let (mut state, mut agents) = (State::new(), OutdatedAgents::default());
-        let versions = ["0.1.0", "0.1.2.summarized", "0.1.3", "0.1.3.summarized", "0.1.10"];
+        let versions = ["0.1.3", "0.1.2.summarized", "0.1.4", "0.1.5", "0.1.10"];
         for (nth, version) in versions.into_iter().enumerate() {
             register(&mut state, nth, &format!("1.10.0+holdfast.{version}"), "ready");
         }
         register(&mut state, 5, "0.1.2", "ready");
         register(&mut state, 6, "1.10.0+holdfast.0.1.2", "down");
         let condition = agents.check(&state).unwrap();
-        assert_eq!(condition.cause, "a version before 0.1.3 runs on 2 of the agents: n0, n1");
+        assert_eq!(condition.cause, "a version before 0.1.4 runs on 2 of the agents: n0, n1");
         assert_eq!((condition.severity, agents.check(&state)), (Severity::Notice, Some(condition)));
         (0..2).for_each(|nth| register(&mut state, nth, "1.10.0+holdfast.0.1.4", "ready"));
         assert_eq!(agents.check(&state), None);

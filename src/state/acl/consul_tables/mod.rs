@@ -48,7 +48,7 @@ session_prefix "" { policy = "write" }
 const IDENTITY_BYTES: usize = 1024;
 const VIEW_BYTES: usize = 448;
 
-/// The tables before their first write. A state does not store them until then, as digests must match those of 0.1.3.
+/// The tables before their first write. A state does not store them until then, as digests must match those of 0.1.4.
 static BUILT_IN: LazyLock<ConsulTables> = LazyLock::new(|| {
     let mut tables = ConsulTables::default();
     let policy = ConsulPolicy {

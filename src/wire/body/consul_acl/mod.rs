@@ -57,15 +57,14 @@ pub(crate) mod mode {
     pub(crate) const UPDATE: &str = "update";
     /// Creates a token like the given one, of which only the accessor and the description are read.
     pub(crate) const CLONE: &str = "clone";
-    /// Follows the mode if the changes use an extension, so that a server which would drop that refuses the write.
+    /// Follows the mode in some requests of version 0.1.4, and means nothing.
     pub(crate) const EXTENDED: &str = "+extended";
 }
 
 impl ConsulAclWriteRequest {
     /// Creates a request in one of the modes.
     pub(crate) fn new(mode: &str, changes: ConsulAclChanges, write: WriteRequest) -> ConsulAclWriteRequest {
-        let mode = [mode, if changes.is_extended() { mode::EXTENDED } else { "" }].concat();
-        ConsulAclWriteRequest { mode, changes, write }
+        ConsulAclWriteRequest { mode: mode.to_owned(), changes, write }
     }
 }
 

@@ -35,8 +35,7 @@ function permissions(one) {
 	if (one.Policies === undefined) return 'unknown';
 	const ofProfile = [...one.Policies ?? [], ...(one.Roles ?? []).map(name => `role ${name}`)].join(', ');
 	if (one.Role !== 'agent') return ofProfile || 'none';
-	// A server of 0.1.3 does not say what an agent may do.
-	const ofAgent = one.AgentMay === undefined ? 'unknown' : one.AgentMay?.join(', ');
+	const ofAgent = one.AgentMay?.join(', ');
 	return [ofAgent && `agent: ${ofAgent}`, ofProfile && `profile: ${ofProfile}`].filter(Boolean).join('; ') || 'none';
 }
 

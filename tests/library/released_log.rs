@@ -44,6 +44,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-105", 105),
     ("command-108", 108),
     ("command-111", 111),
+    ("1ce9abb", 111),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

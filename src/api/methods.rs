@@ -338,23 +338,23 @@ methods! {
     JoinTokenCreate Light => admin::create_join_token, "management" new, COMMON;
     JoinTokenList Heavy lists(cost::settings_bytes) => admin::list_join_tokens, "operator:read" new, COMMON;
     JoinTokenRevoke Heavy => admin::revoke_join_token, "management" new, COMMON;
-    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, "variables:write" new,
+    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, "keys:write" new,
         Audit::with(&[KeyOps]);
-    KvBatch Light of_consul => kv::write::apply_batch, "variables:write" new, Audit::with(&[Objects("Writes", &["Verb",
+    KvBatch Light of_consul => kv::write::apply_batch, "keys:write" new, Audit::with(&[Objects("Writes", &["Verb",
         "Key"])]);
     KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, "filtered" new,
         Audit::with(&[Name("Prefix")]).records(WithValues);
-    KvRead Light small(cost::kv_read) of_consul => kv::read::read, "variables:read" new, Audit::with(&[Name("Key")]);
-    KvSessionCreate Light of_consul => kv::session::create, "variables:write" new, COMMON;
-    KvSessionCreateChecked Heavy of_consul => kv::session::create, "variables:write" new, COMMON;
+    KvRead Light small(cost::kv_read) of_consul => kv::read::read, "keys:read" new, Audit::with(&[Name("Key")]);
+    KvSessionCreate Light of_consul => kv::session::create, "keys:write" new, COMMON;
+    KvSessionCreateChecked Heavy of_consul => kv::session::create, "keys:write" new, COMMON;
     KvSessionDestroy Light small(cost::kv_session) of_consul => kv::session::destroy, "own session" new, COMMON;
     KvSessionList Heavy lists(cost::settings_bytes) of_consul => kv::session::list, "filtered" new, COMMON;
     KvSessionNode Heavy lists(cost::settings_bytes) of_consul => kv::session::list_of_node, "filtered" new, COMMON;
     KvSessionRead Light of_consul => kv::session::read, "filtered" new, COMMON;
     KvSessionRenew Light repeatable keepalive of_consul => kv::session::renew, "own session" new, COMMON;
-    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, "variables:write" new,
+    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, "keys:write" new,
         Audit::with(&[KeyOps]);
-    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, "variables:read" new,
+    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, "keys:read" new,
         Audit::with(&[KeyOps]).records(Afterwards);
     LockBreak Light => var::lock::lock_break, "variables:destroy" new, NAMESPACED;
     LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, "filtered" new,

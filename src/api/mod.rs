@@ -59,7 +59,7 @@ use crate::base::time::WallTime;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::operator::ConnectionsResponse;
-use crate::wire::body::query::{GenericResponse, WriteMeta};
+use crate::wire::body::query::{GenericResponse, WarningsResponse, WriteMeta};
 use crate::wire::body::service::ServicePublishResponse;
 use crate::wire::body::session::{SessionKey, WriteStamp};
 use crate::wire::methods::RpcMethod;
@@ -220,6 +220,9 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::NodeUpdateEligibility => node::admin::finish_eligibility(index),
         Finish::WriteMeta | Finish::NamespaceDelete | Finish::KeyringDelete { .. } => {
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
+        }
+        Finish::Warnings(warnings) => {
+            Ok(body(&WarningsResponse { meta: WriteMeta { index: index.0 }, warnings: warnings.clone() }))
         }
         Finish::VarApply(of) => var::write::finish_apply(of, resolved, state, ctx),
         Finish::VarTxn(of) => var::write::finish_txn(of, resolved, state, ctx),

@@ -252,6 +252,8 @@ pub enum Finish {
     NodeUpdateEligibility,
     /// A reply that holds the index only (WriteMeta).
     WriteMeta,
+    /// Like [`Finish::WriteMeta`], with warnings for the caller.
+    Warnings(Vec<String>),
     /// Variables.Apply: what the reply repeats of the request.
     VarApply(Box<VarFinish>),
     /// Variables.RenewLock.

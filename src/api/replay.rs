@@ -78,6 +78,7 @@ kinds! {
     KvSessionCreated = 20,
     Fingerprinted = 21,
     ConsulAcl = 22,
+    Warnings = 23,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -115,6 +116,10 @@ fn encode(finish: &Finish, e: &mut Encoder) {
         }
         Finish::NodeUpdateEligibility => head(Kind::NodeUpdateEligibility, 0),
         Finish::WriteMeta => head(Kind::WriteMeta, 0),
+        Finish::Warnings(warnings) => {
+            head(Kind::Warnings, 1);
+            warnings.encode(e);
+        }
         Finish::LockRenew { namespace, path, lock_id } => {
             head(Kind::LockRenew, 3);
             e.str(namespace);
@@ -230,6 +235,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::NodeUpdateDrain => Finish::NodeUpdateDrain { node_id: Msg::decode(d)? },
         Kind::NodeUpdateEligibility => Finish::NodeUpdateEligibility,
         Kind::WriteMeta => Finish::WriteMeta,
+        Kind::Warnings => Finish::Warnings(Msg::decode(d)?),
         Kind::LockRenew => {
             let (namespace, path) = (Msg::decode(d)?, Msg::decode(d)?);
             Finish::LockRenew { namespace, path, lock_id: Redacted(Msg::decode(d)?) }
@@ -441,6 +447,7 @@ mod tests {
             Finish::NodeUpdateDrain { node_id: text() },
             Finish::NodeUpdateEligibility,
             Finish::WriteMeta,
+            Finish::Warnings(vec!["lost".to_owned()]),
             Finish::LockRenew { namespace: text(), path: text(), lock_id: Redacted("secret".to_owned()) },
             Finish::AclTokens(vec!["a".to_owned()]),
             Finish::AclRoles(Vec::new()),

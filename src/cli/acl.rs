@@ -20,9 +20,9 @@ use crate::wire::body::acl::{
     AclTokenListRequest, AclTokenListStub, AclTokenSpecificRequest, AclTokenUpsertRequest,
 };
 use crate::wire::body::node::go_zero_time;
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::query::{GenericRequest, WarningsResponse};
 use crate::wire::json::go_time_text;
-use crate::wire::methods::{self};
+use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Bytes;
 
 /// Runs an `acl` subcommand.
@@ -219,7 +219,8 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
             };
             let policy = AclPolicy { name: name.clone(), description, rules, ..AclPolicy::default() };
             let request = AclPolicyUpsertRequest { policies: vec![policy], write: context.write() };
-            let reply = context.client().invoke(methods::AclUpsertPolicies, &request)?;
+            let reply: WarningsResponse = context.client().call(methods::AclUpsertPolicies::NAME, &request)?;
+            reply.warnings.iter().for_each(|warning| log_line(&format!("warning: {}", output::clean(warning))));
             context.done(out, "Applied", name, reply.meta.index)
         }
         PolicyCommand::Delete { name } => {

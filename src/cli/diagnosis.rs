@@ -153,7 +153,7 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
             "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
         }
         _ if method.starts_with("Holdfast.KV") => {
-            "a rule on variables in consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
+            "a rule in a keys block of consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
         }
         (methods::EventStream::NAME, _) => {
             "node:read for --topic Node, read-job in the namespace for --topic Service, a rule on variables of the \

@@ -108,6 +108,7 @@ pub(super) mod tag {
     pub(in crate::state) const ABSENT_SERVERS: u64 = 34;
     pub(in crate::state) const CONSUL_AUTH: u64 = 35;
     pub(in crate::state) const HISTORY_LOSSES: u64 = 36;
+    pub(in crate::state) const POLICY_MIGRATION: u64 = 37;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

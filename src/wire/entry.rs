@@ -679,6 +679,9 @@ commands! {
         /// Versions go until the history takes no more memory than this, in bytes.
         bytes_max: u64,
     },
+    /// Gives each policy a `keys` rule for each of its `variables` rules, which cover no keys from then on. Proposed by
+    /// the leader. Only the first such entry has an effect.
+    112 "ACLPolicyUpsertRequestType" AclMigratePolicies,
 }
 
 impl Command {

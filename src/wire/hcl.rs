@@ -63,11 +63,18 @@ enum Dialect {
 /// # Errors
 /// A message with the problem and its position.
 pub(crate) fn read(text: &str) -> Result<Vec<Item>, String> {
+    check_length(text)?;
+    read_unlimited(text)
+}
+
+/// Like [`read`], for a text whose length the caller has limited.
+pub(crate) fn read_unlimited(text: &str) -> Result<Vec<Item>, String> {
     read_as(text, Dialect::Policy)
 }
 
 /// Like [`read`], for one of Consul's policies.
 pub(crate) fn read_consul(text: &str) -> Result<Vec<Item>, String> {
+    check_length(text)?;
     read_as(text, Dialect::Consul)
 }
 
@@ -95,17 +102,23 @@ fn drop_repeated(items: &mut Vec<Item>) {
     items.iter_mut().for_each(|item| within(&mut item.value));
 }
 
-fn read_as(text: &str, dialect: Dialect) -> Result<Vec<Item>, String> {
+/// Refuses a text of more than [`MAX_TEXT_BYTES`].
+pub(crate) fn check_length(text: &str) -> Result<(), String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(format!("the text is longer than {MAX_TEXT_BYTES} bytes"));
     }
+    Ok(())
+}
+
+fn read_as(text: &str, dialect: Dialect) -> Result<Vec<Item>, String> {
     if is_json(text) {
         return read_json(text);
     }
     Parser { text, pos: 0, dialect }.items(None, 0)
 }
 
-fn is_json(text: &str) -> bool {
+/// Whether a text is read as JSON.
+pub(crate) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with('{')
 }
 

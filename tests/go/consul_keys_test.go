@@ -217,7 +217,7 @@ func TestConsulBlockingQueries(t *testing.T) {
 // token returns the secret of a new token with these capabilities on a path.
 func (c *consulPort) token(root, name, path, capabilities string) string {
 	c.t.Helper()
-	rules := fmt.Sprintf("namespace \"default\" {\n variables {\n path %q { capabilities = [%s] }\n }\n}\n", path, capabilities)
+	rules := fmt.Sprintf("namespace \"default\" {\n keys {\n path %q { capabilities = [%s] }\n }\n}\n", path, capabilities)
 	status, text := c.plain("PUT", c.daemon.http, "/v1/acl/policy/"+name, root, fmt.Sprintf(`{"Name":%q,"Rules":%q}`, name, rules))
 	c.equal(text, status, 200)
 	return c.secret("/v1/acl/token", root, fmt.Sprintf(`{"Type":"client","Policies":[%q]}`, name))

@@ -88,13 +88,14 @@ fn a_policy_can_grant_every_permission_of_the_rights_page() {
     for (block, word) in permissions {
         let capabilities = format!("{{ capabilities = [\"{word}\"] }}");
         let policy = match (block, word) {
-            ("variables", _) => format!("namespace \"a\" {{ variables {{ path \"a\" {capabilities} }} }}"),
+            ("variables" | "keys", _) => format!("namespace \"a\" {{ {block} {{ path \"a\" {capabilities} }} }}"),
             ("namespace" | "node_pool", _) => format!("{block} \"a\" {capabilities}"),
             (_, "read" | "write") => format!("{block} {{ policy = \"{word}\" }}"),
             _ => format!("{block} {capabilities}"),
         };
         assert_eq!(Rules::parse(&policy).err(), None, "{block}:{word}");
-        let heading = format!("\n.It Ic {block}");
+        // A `keys` block has the capabilities of a `variables` block.
+        let heading = format!("\n.It Ic {}", if block == "keys" { "variables" } else { block });
         let described = language.split(heading.as_str()).skip(1);
         let mut words = described.flat_map(|rest| rest.split("\n.It Ic ").next().unwrap().split_whitespace());
         // `agent` and `operator` refer to the policies of `node`.

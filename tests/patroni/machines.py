@@ -21,7 +21,7 @@ SCOPE = 'main'
 PRIMARY = f'primary.{SCOPE}.service.consul'
 POLICY = f'''namespace "default" {{
   service "{SCOPE}" {{ policy = "write" }}
-  variables {{
+  keys {{
     path "service/{SCOPE}/*" {{ capabilities = ["read", "write", "destroy"] }}
   }}
 }}

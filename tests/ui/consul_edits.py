@@ -110,11 +110,11 @@ def key_refusals(page: Browser, _: Server) -> list[str]:
     """A refused edit says why, and stays in its field."""
     with with_keys(page) as server:
         server.consul('PUT', '/v1/kv/a', b'first')
-        reader = server.token_with('reader', 'namespace "*" { variables { path "*" { capabilities = ["read"] } } }')
+        reader = server.token_with('reader', 'namespace "*" { keys { path "*" { capabilities = ["read"] } } }')
         edit(page, server, reader['SecretID'])
         page.type('textarea', 'mine')
         page.click('button', 'Save')
-        page.see('lacks the permission variables:write for this key')
+        page.see('lacks the permission keys:write for this key')
         page.click('button', 'Edit in base64')
         assert page.run('return document.querySelector("textarea").value') == 'bWluZQ=='
         page.type('textarea', '!')

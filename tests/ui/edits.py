@@ -118,6 +118,21 @@ def new_policy_replaces_none(page, server):
     return [answer('/v1/holdfast/policy/taken', 409)]
 
 
+def policy_loses_keys(page, server):
+    """The editor refuses the loss of a deny on keys with the block to add, and warns of the loss of a grant."""
+    grant, deny = 'path "a/*" { capabilities = ["read"] }', 'path "a/b" { capabilities = ["deny"] }'
+    start = f'namespace "default" {{ variables {{ {grant} {deny} }}'
+    server.api('PUT', '/v1/acl/policy/keyed', {'Name': 'keyed', 'Rules': f'{start} keys {{ {grant} {deny} }} }}'})
+    server.open(page, '/ui/access/policy/keyed')
+    page.type('textarea', f'{start} }}')
+    page.click('button', 'Save')
+    page.see(f'  keys {{\n    {deny}')
+    page.type('textarea', f'{start} keys {{ {deny} }} }}')
+    page.click('button', 'Save')
+    page.see('Saved. Warning: the policy keyed has lost its rules')
+    return [answer('/v1/holdfast/policy/keyed', 400)]
+
+
 def stale_policy_editor(page, server):
     """An editor neither overwrites nor deletes a version that the user has not seen."""
     def write(rules):
@@ -166,4 +181,4 @@ def stale_policy_editor(page, server):
 
 
 TESTS = [namespace_in_address, superfluous_slashes, line_endings, stale_dialogs, new_policy_replaces_none,
-         stale_policy_editor, namespace_of_a_narrow_token]
+         policy_loses_keys, stale_policy_editor, namespace_of_a_narrow_token]

@@ -18,7 +18,8 @@ HOLD = '''const real = fetch, held = new Promise(done => { window.release = done
 
 def rules(capabilities: str) -> str:
     """Returns a policy with these capabilities for all variables and keys."""
-    return f'namespace "*" {{ variables {{ path "*" {{ capabilities = [{capabilities}] }} }} }}'
+    paths = f'{{ path "*" {{ capabilities = [{capabilities}] }} }}'
+    return f'namespace "*" {{ variables {paths} keys {paths} }}'
 
 
 def edit(page: Browser, server: Server, path: str, token: str | None = None) -> None:

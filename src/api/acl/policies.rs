@@ -32,6 +32,13 @@ const MAX_NAME_BYTES: usize = 128;
 /// The longest description of policies, roles and namespaces, bytes.
 const MAX_DESCRIPTION_BYTES: usize = 256;
 
+/// Maximum number of warnings in a reply, and of the paths that each names. A client session stores them.
+const WARNINGS_MAX: usize = 10;
+const NAMED_PATHS_MAX: usize = 3;
+
+/// Maximum number of rules that a refusal shows.
+const SHOWN_RULES_MAX: usize = 100;
+
 /// Error for a write that names no policy.
 const NONE_GIVEN: &str = "must specify as least one policy";
 
@@ -51,32 +58,62 @@ pub(in crate::api) fn upsert(request: &Call<'_, AclUpsertPolicies>, state: &Stat
     if args.policies.is_empty() {
         return Err(coded(400, NONE_GIVEN));
     }
+    let mut warnings = Vec::new();
     for (nth, policy) in args.policies.iter().enumerate() {
-        let faults = faults(policy, ctx);
-        if !faults.is_empty() {
-            return Err(coded(400, format_args!("policy {nth} invalid: {}", errors(&faults))));
-        }
+        let rules = validated(policy, ctx)
+            .map_err(|faults| coded(400, format_args!("policy {nth} invalid: {}", errors(&faults))))?;
+        warnings.extend(check_lost_keys(&policy.name, &rules, state, ctx).map_err(|why| coded(400, why))?);
     }
-    Ok(Outcome::Propose { command: Command::AclUpsertPolicies { policies: args.policies }, finish: Finish::WriteMeta })
+    warnings.truncate(WARNINGS_MAX);
+    let finish = if warnings.is_empty() { Finish::WriteMeta } else { Finish::Warnings(warnings) };
+    Ok(Outcome::Propose { command: Command::AclUpsertPolicies { policies: args.policies }, finish })
+}
+
+/// Compares the new rules of a policy with the stored ones. Returns a warning if the policy loses rules for keys.
+///
+/// # Errors
+/// The policy would lose a deny. The text shows the block to add.
+fn check_lost_keys(name: &str, rules: &Rules, state: &State, ctx: &Ctx) -> Result<Option<String>, String> {
+    const CAUSE: &str = "only a keys block covers them";
+    let Some(stored) = state.policy(name).filter(|_| !state.variables_cover_keys()) else { return Ok(None) };
+    let lost = stored.rules.keys_lost_to(rules, &ctx.server.consul_namespace);
+    let count = lost.paths().len();
+    if lost.has_deny() {
+        let blocks = lost.blocks(SHOWN_RULES_MAX);
+        let rest = match count.saturating_sub(SHOWN_RULES_MAX) {
+            0 => String::new(),
+            more => format!("\"holdfast acl policy info {name}\" shows {more} more rules. "),
+        };
+        return Err(format!(
+            "the policy {name} would lose a deny on Consul's keys, because {CAUSE}. Add this block, or at least its \
+             denies:\n{blocks}{rest}To drop a deny, delete the policy first. Nothing was changed"
+        ));
+    }
+    let mut paths: Vec<_> = lost.paths().take(NAMED_PATHS_MAX).map(|path| format!("\"{path:.64}\"")).collect();
+    paths.extend((count > NAMED_PATHS_MAX).then(|| format!("{} more", count - NAMED_PATHS_MAX)));
+    Ok((count > 0).then(|| {
+        let paths = paths.join(", ");
+        format!("the policy {name} has lost its rules for Consul's keys {paths}; {CAUSE}, so add one if it needs them")
+    }))
 }
 
 /// The start of the error for a policy of Consul's.
 const IN_CONSULS_LANGUAGE: &str = "they are in Consul's language, which only Consul's /v1/acl/policy takes";
 
-/// Returns all validation errors of a policy, in the order in which Nomad checks.
-fn faults(policy: &AclPolicy, ctx: &Ctx) -> Vec<String> {
+/// Returns the rules of a policy, or all its validation errors in the order in which Nomad checks.
+fn validated(policy: &AclPolicy, ctx: &Ctx) -> Result<Rules, Vec<String>> {
     let mut faults = Vec::new();
     if !is_name(&policy.name) {
         faults.push(format!("invalid name '{}'", policy.name.chars().take(2 * MAX_NAME_BYTES).collect::<String>()));
     }
-    if let Err(why) = Rules::parse(&policy.rules) {
+    let rules = Rules::parse(&policy.rules).map_err(|why| {
         let why = consul::equivalent(&policy.rules, &ctx.server.consul_namespace)
             .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
         faults.push(format!("failed to parse rules: {why}"));
-    }
+    });
     faults.extend(description_error(&policy.description));
     faults.extend(job_faults(&policy.job_acl));
-    faults
+    rules.ok().filter(|_| faults.is_empty()).ok_or(faults)
 }
 
 /// Validates the job that a policy is attached to. The attachment is stored and returned, but has no effect.

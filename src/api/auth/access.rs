@@ -372,5 +372,5 @@ fn policy_names<'a>(token: &'a Token, state: &'a State) -> Vec<&'a str> {
 
 fn acl_of(names: &[&str], state: &State) -> Acl {
     let rules = |name: &&str| state.policy(name).map(|policy| Arc::<Rules>::clone(&policy.rules));
-    Acl::of(names.iter().filter_map(rules).collect())
+    Acl::of_stored(names.iter().filter_map(rules).collect(), state)
 }

@@ -1,6 +1,6 @@
 //! Handlers for Consul's keys and sessions, the `Holdfast.KV*` methods.
 //!
-//! Permissions come from Consul's policies, and from the rules for variables and keys of the namespace
+//! Permissions come from Consul's policies, and from the `keys` blocks of the namespace
 //! `consul.namespace`. Values are encrypted like the items of variables, and count towards that namespace's quotas.
 
 pub(crate) mod encoding;

@@ -14,11 +14,11 @@ pub(super) const DENIED: &str = "Permission denied";
 
 /// Rules that give everything that rules can give, but for what is named.
 pub(super) fn all_rules_but(left_out: &str) -> String {
-    let namespace = "namespace \"*\" {\n policy = \"write\"\n variables {\n path \"*\" {\n \
-                     capabilities = [\"list\", \"read\", \"write\", \"destroy\", \"history\"]\n }\n }\n}\n";
+    let paths = r#"{ path "*" { capabilities = ["list", "read", "write", "destroy", "history"] } }"#;
+    let namespace = format!("namespace \"*\" {{\n policy = \"write\"\n variables {paths}\n keys {paths}\n}}\n");
     let plain = |what: &str| format!("{what} {{\n policy = \"write\"\n}}\n");
     [
-        ("namespace", namespace.to_owned()),
+        ("namespace", namespace),
         ("node", plain("node")),
         ("agent", plain("agent")),
         ("operator", plain("operator")),

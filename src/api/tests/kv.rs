@@ -45,7 +45,7 @@ fn world_with_rules(paths: &[(&str, &[&str])]) -> (World, String) {
     use_keys(&mut world, &["k1"]);
     world.write(Command::KvTombstonesStart);
     let paths: Vec<_> = paths.iter().map(|(path, may)| format!("path {path:?} {{ capabilities = {may:?} }}")).collect();
-    let token = world.token_with(1, &format!("namespace \"default\" {{ variables {{ {} }} }}", paths.join("\n")));
+    let token = world.token_with(1, &format!("namespace \"default\" {{ keys {{ {} }} }}", paths.join("\n")));
     (world, token)
 }
 
@@ -171,9 +171,7 @@ fn session_is_usable_by_its_creator_or_a_writer_of_all_its_keys() {
     let mut world = World::with_acls();
     use_keys(&mut world, &["k1"]);
     let rules = |path: &str| {
-        format!(
-            "namespace \"default\" {{\n variables {{\n path {path:?} {{\n capabilities = [\"write\"]\n }}\n }}\n}}\n"
-        )
+        format!("namespace \"default\" {{\n keys {{\n path {path:?} {{\n capabilities = [\"write\"]\n }}\n }}\n}}\n")
     };
     let (creator, narrow) = (world.token_with(1, &rules("*")), world.token_with(2, &rules("a/*")));
     let id = world.session_as(&creator, "", 0);
@@ -379,7 +377,7 @@ fn world_with_hidden_key(capabilities: &str) -> (World, String) {
     let mut world = World::with_acls();
     use_keys(&mut world, &["k1"]);
     let rules =
-        format!(r#"namespace "default" {{ variables {{ path "hidden/*" {{ capabilities = [{capabilities}] }} }} }}"#);
+        format!(r#"namespace "default" {{ keys {{ path "hidden/*" {{ capabilities = [{capabilities}] }} }} }}"#);
     let token = world.token_with(1, &rules);
     assert!(world.kv("set", "hidden/a", "right", ""));
     (world, token)

@@ -35,8 +35,8 @@ fn wants(name: &str) -> Requirement {
             Requirement::Management
         }
         _ => match right.split(':').next() {
-            // Rules for variables are part of a namespace's rules.
-            Some("variables") => Requirement::Rule("namespace"),
+            // Rules for variables and keys are part of a namespace's rules.
+            Some("variables" | "keys") => Requirement::Rule("namespace"),
             Some(rule) => Requirement::Rule(rule),
             None => panic!("{name}: {right}"),
         },

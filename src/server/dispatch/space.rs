@@ -107,6 +107,9 @@ impl Server {
         if let Some(next) = self.refuse_write(now, id, (&command, &finish), claims, &state) {
             return next;
         }
+        if self.awaits_policy_migration(id, &command, &state) {
+            return Next::Hold;
+        }
         if !self.budget.claim_kv_reads(context!(self, now), id, &state, &command) {
             return Next::Wait;
         }

@@ -22,10 +22,12 @@ use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::{Step, Written};
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
+use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
 use crate::wire::class::with_status;
-use crate::wire::entry::Command;
+use crate::wire::entry::object::ObjectWrite;
+use crate::wire::entry::{Command, CommandTag};
 
 use super::settle::Stage;
 
@@ -96,10 +98,16 @@ impl Server {
     }
 
     /// Proposes a task's write, or returns it with the reason if a member does not support it or there is no disk space
-    /// for it. Only re-encryption, the conversion of secrets and the expiry of nodes need space. All are retried later.
+    /// for it. Only re-encryption, the conversions of secrets and policies, and the expiry of nodes need space. All are
+    /// retried later.
     fn propose_for_task(&mut self, command: Command, purpose: WritePurpose) -> Option<(WritePurpose, String)> {
-        if matches!(purpose, WritePurpose::Reencrypt | WritePurpose::Conversion | WritePurpose::NodeDown(_))
-            && let Some(text) = self.space.refusal_from(space::refused_from(&command))
+        if matches!(
+            purpose,
+            WritePurpose::Reencrypt
+                | WritePurpose::Conversion
+                | WritePurpose::PolicyMigration
+                | WritePurpose::NodeDown(_)
+        ) && let Some(text) = self.space.refusal_from(space::refused_from(&command))
         {
             return Some((purpose, text));
         }
@@ -112,6 +120,25 @@ impl Server {
         }
         self.writes.propose_own(command, OwnProposal::Task(purpose));
         None
+    }
+
+    /// Puts the migration before a write of policies, if all members support it. Returns whether the write's handler
+    /// must run again, because it has compared the new text with a policy that is not migrated yet.
+    pub(super) fn awaits_policy_migration(&mut self, id: CallId, command: &Command, state: &State) -> bool {
+        if !matches!(
+            command,
+            Command::AclUpsertPolicies { .. } | Command::CheckAndSet { write: ObjectWrite::PutPolicy(_), .. }
+        ) {
+            return false;
+        }
+        if !state.variables_cover_keys() {
+            return self.calls.active(id).is_some_and(|active| active.decided_at < state.policy_migration().0.0);
+        }
+        if self.peers.check_all_support(state, CommandTag::AclMigratePolicies as u64).is_err() {
+            return false;
+        }
+        self.writes.propose_own(Command::AclMigratePolicies, OwnProposal::Other);
+        state.has_policies()
     }
 
     /// Restarts a node's timer on the leader. For an agent that has instances but sends no pings, this is the sign of life.

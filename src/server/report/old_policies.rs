@@ -1,6 +1,6 @@
-//! Warns about stored ACL policies that current validation would refuse.
+//! Warns about stored ACL policies that current validation would refuse, and names those that were migrated.
 //!
-//! Such policies stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks
+//! Invalid policies stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks
 //! them.
 
 use std::collections::BTreeSet;
@@ -14,12 +14,16 @@ use crate::server::outputs::Outputs;
 
 /// Maximum number of policies logged by one check, one line each.
 const LOGGED_MAX: usize = 20;
+/// Number of migrated policies that one line names.
+const NAMES_PER_LINE: usize = 50;
 
 /// The progress of the check for outdated policies.
 #[derive(Debug, Default)]
 pub(in crate::server) struct OldPolicies {
     /// Index of the policy table at the last check.
     looked_at: Option<Index>,
+    /// Index of the migration at the last check.
+    migrated_at: Option<Index>,
     /// Names and modify indexes of the policies already reported.
     logged: BTreeSet<(String, u64)>,
 }
@@ -27,6 +31,7 @@ pub(in crate::server) struct OldPolicies {
 impl OldPolicies {
     /// Checks the policies if any has changed, and logs those not yet reported.
     pub(in crate::server) fn check(&mut self, state: &State, outputs: &mut Outputs) {
+        self.check_migration(state, outputs);
         let index = state.policies_index();
         if self.looked_at.replace(index) == Some(index) {
             return;
@@ -46,6 +51,18 @@ impl OldPolicies {
         if left_out > 0 {
             let text = format!("more such policies, see \"holdfast acl policy list\": left_out={left_out}");
             outputs.log(Level::Warn, text);
+        }
+    }
+
+    /// Names the policies that a migration or a restore has rewritten since the last check.
+    fn check_migration(&mut self, state: &State, outputs: &mut Outputs) {
+        let (index, names) = state.policy_migration();
+        if self.migrated_at.replace(index).is_none_or(|before| before == index) {
+            return;
+        }
+        for names in names.chunks(NAMES_PER_LINE) {
+            let text = "policies got a keys block, because variables blocks no longer cover Consul's keys";
+            outputs.log(Level::Warn, format!("{text}; see \"holdfast acl policy info\": names={}", names.join(",")));
         }
     }
 }

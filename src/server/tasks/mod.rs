@@ -13,6 +13,7 @@ mod heartbeat_expiry;
 pub(super) mod history;
 pub(super) mod liveness;
 mod orphans;
+mod policy_migration;
 mod purge;
 mod recovery_key;
 pub(crate) mod reencrypt;
@@ -44,6 +45,7 @@ use self::heartbeat_expiry::HeartbeatExpiry;
 use self::history::{HistoryExpiry, Retention};
 use self::liveness::LivenessWatch;
 use self::orphans::OrphanedSessions;
+use self::policy_migration::PolicyMigration;
 use self::purge::NodePurge;
 use self::recovery_key::RecoveryKeyUpkeep;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
@@ -156,6 +158,8 @@ pub(super) enum WritePurpose {
     RecoveryKey,
     /// Converts the stored secrets to digests.
     Conversion,
+    /// Gives the stored policies their `keys` blocks.
+    PolicyMigration,
     /// Removes nodes that have been down for long.
     NodesPurged,
     /// Removes the node of a dead agent, as an operator has asked.
@@ -178,6 +182,7 @@ pub(super) struct LeaderTasks {
     pub(super) departures: DepartureWatch,
     pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
+    policy_migration: PolicyMigration,
     recovery_key: RecoveryKeyUpkeep,
     pub(super) backups: Backups,
     actions: TaskActions,
@@ -203,6 +208,7 @@ impl LeaderTasks {
             departures: DepartureWatch::new(purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
+            policy_migration: PolicyMigration::default(),
             recovery_key: RecoveryKeyUpkeep::default(),
             backups,
             actions: TaskActions::new(),
@@ -230,6 +236,7 @@ impl LeaderTasks {
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
                 self.conversion.check(at, actions);
+                self.policy_migration.check(at, actions);
                 self.reencryption.check(at, actions);
             }
             Input::Due { silent_server } => {
@@ -267,6 +274,7 @@ impl LeaderTasks {
                 WritePurpose::NodeDismissed => {}
                 WritePurpose::Departures => self.departures.on_settled(at.state, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
+                WritePurpose::PolicyMigration => self.policy_migration.on_settled(),
             },
             Input::Stalled(time) => {
                 self.heartbeat_expiry.heartbeats.stalled(at.now, time);

@@ -19,7 +19,7 @@ use crate::wire::raft::disk::Shortage;
 
 const NONE: [u64; 0] = [];
 const LARGE: usize = 60_000;
-const RULES: &str = r#"namespace \"default\" { policy = \"write\" variables { path \"*\" { capabilities = [\"write\", \"read\", \"list\", \"destroy\"] } } }"#;
+const RULES: &str = r#"namespace \"default\" { policy = \"write\" variables { path \"*\" { capabilities = [\"write\", \"read\", \"list\", \"destroy\"] } } keys { path \"*\" { capabilities = [\"write\", \"read\", \"list\", \"destroy\"] } } }"#;
 
 /// A server whose memory is filled with the variables `v0`, `v1` and so on. It has a node with the service `web`, and
 /// three client tokens.

@@ -8,12 +8,11 @@
 mod bits;
 mod consul;
 mod keys;
+mod paths;
 mod patterns;
-mod prefixes;
 mod services;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 pub(crate) use self::bits::JobCapability;
@@ -22,7 +21,10 @@ pub use self::bits::VarCapability;
 use self::bits::{
     Bits, DENY, DESTROY, READ, SEES, WRITE, has, namespace_bits, node_pool_bits, operator_bits, variable_bits,
 };
+use self::paths::{Blocks, InForce, best_rule};
+pub(super) use self::patterns::pattern_matches;
 use self::patterns::{Glob, GlobsByStart, Pattern};
+use crate::state::State;
 use crate::state::acl::capabilities;
 use crate::state::acl::rules::Rules;
 use crate::state::acl::union::{Mergeable, Union};
@@ -37,12 +39,15 @@ struct RuleSet {
     /// The globs whose namespace has no wildcard, by that namespace.
     of_namespace: BTreeMap<Box<str>, GlobsByStart>,
     of_namespace_pattern: Vec<(Pattern, GlobsByStart)>,
+    /// Whether a rule denies under a namespace with a wildcard. Any other deny outranks the grants on wider paths anyway.
+    has_wide_deny: bool,
 }
 
 impl RuleSet {
     fn of<'a>(rules: impl Iterator<Item = (&'a str, &'a str, Bits)>) -> RuleSet {
         let mut set = RuleSet::default();
         for (namespace, path, bits) in rules {
+            set.has_wide_deny |= bits & DENY != 0 && namespace.contains('*');
             if namespace.contains('*') || path.contains('*') {
                 let (namespace, path) = (Pattern(namespace.into()), Pattern(path.into()));
                 let literal_bytes = namespace.literal_bytes() + path.literal_bytes();
@@ -111,16 +116,6 @@ impl RuleSet {
         self.globs.get(best)
     }
 
-    /// Returns whether the same glob, or no rule at all, applies to every path that has this prefix.
-    fn is_uniform_under(&self, namespace: &str, prefix: &str) -> bool {
-        let from_prefix = (Bound::Included(prefix), Bound::Unbounded);
-        let exact = self.exact.get(namespace).and_then(|paths| paths.range::<str, _>(from_prefix).next());
-        let best =
-            self.globs.iter().find(|glob| glob.path.matches_any_under(prefix) && glob.namespace.matches(namespace));
-        exact.is_none_or(|(path, _)| !path.starts_with(prefix))
-            && best.is_none_or(|glob| glob.path.matches_all_under(prefix))
-    }
-
     /// Returns the capability set of every rule.
     fn all_bits(&self) -> impl Iterator<Item = Bits> {
         self.rules().map(|(.., bits)| bits)
@@ -155,11 +150,12 @@ impl Level {
 /// A policy, compiled for permission checks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CompiledPolicy {
-    variables: RuleSet,
-    /// The rules of the blocks `variables` and `keys` together, if there is a `keys` block.
-    keys: Option<RuleSet>,
+    /// The rules of the `variables` blocks, and those of the `keys` blocks.
+    paths: [RuleSet; 2],
     services: RuleSet,
     namespaces: RuleSet,
+    /// The rules among `namespaces` that deny.
+    denied_namespaces: RuleSet,
     node_pools: RuleSet,
     node: Level,
     agent: Level,
@@ -170,10 +166,10 @@ pub(super) struct CompiledPolicy {
 impl CompiledPolicy {
     /// Compiles rules whose capabilities have been validated and expanded.
     pub(super) fn of(rules: &Rules) -> CompiledPolicy {
-        let paths = |with_keys: bool| {
+        let paths = |of_keys: bool| {
             RuleSet::of(rules.namespaces.iter().flat_map(|namespace| {
-                let blocks = namespace.variables.iter().chain(namespace.keys.iter().filter(move |_| with_keys));
-                blocks.flatten().map(|path| {
+                let blocks = if of_keys { &namespace.keys } else { &namespace.variables };
+                blocks.iter().flatten().map(|path| {
                     let bits = path.capabilities.iter().fold(0, |bits, word| bits | variable_bits(word));
                     (&*namespace.name, &*path.name, bits)
                 })
@@ -189,9 +185,9 @@ impl CompiledPolicy {
         let operator = rules.operator.as_ref();
         let operator_words = operator.iter().flat_map(|operator| &operator.capabilities);
         CompiledPolicy {
-            variables: paths(false),
-            keys: rules.namespaces.iter().any(|namespace| namespace.keys.is_some()).then(|| paths(true)),
+            paths: [false, true].map(paths),
             services: services::compile(rules),
+            denied_namespaces: RuleSet::of(namespaces.clone().filter(|(.., bits)| bits & DENY != 0)),
             namespaces: RuleSet::of(namespaces),
             node_pools: RuleSet::of(node_pools),
             node: Level::of(rules.node.as_deref()),
@@ -200,17 +196,13 @@ impl CompiledPolicy {
             operator_bits: operator_words.fold(0, |bits, word| bits | operator_bits(word)),
         }
     }
-
-    fn keys(&self) -> &RuleSet {
-        self.keys.as_ref().unwrap_or(&self.variables)
-    }
 }
 
 /// The union has only the rules with names.
 impl Mergeable for Rules {
     fn rule_count(&self) -> usize {
-        let CompiledPolicy { variables, services, namespaces, node_pools, .. } = &self.compiled;
-        [variables, self.compiled.keys(), services, namespaces, node_pools].into_iter().map(RuleSet::len).sum()
+        let CompiledPolicy { paths: [variables, keys], services, namespaces, node_pools, .. } = &self.compiled;
+        [variables, keys, services, namespaces, node_pools].into_iter().map(RuleSet::len).sum()
     }
 
     fn union(parts: &[Arc<Rules>]) -> Rules {
@@ -218,10 +210,10 @@ impl Mergeable for Rules {
             RuleSet::of(parts.iter().flat_map(|part| select(&part.compiled).rules()))
         };
         Rules::of_compiled(CompiledPolicy {
-            variables: of(|policy| &policy.variables),
-            keys: parts.iter().any(|part| part.compiled.keys.is_some()).then(|| of(CompiledPolicy::keys)),
+            paths: [of(|policy| &policy.paths[0]), of(|policy| &policy.paths[1])],
             services: of(|policy| &policy.services),
             namespaces: of(|policy| &policy.namespaces),
+            denied_namespaces: of(|policy| &policy.denied_namespaces),
             node_pools: of(|policy| &policy.node_pools),
             ..CompiledPolicy::default()
         })
@@ -235,6 +227,8 @@ pub struct Acl {
     pub management: bool,
     /// Rules of the caller's policies.
     pub policies: Vec<Arc<Rules>>,
+    /// Whether the policies are from before their migration, and so cover keys with `variables` blocks too.
+    variables_cover_keys: bool,
     union: Union<Rules>,
 }
 
@@ -242,6 +236,11 @@ impl Acl {
     /// Returns the permissions that these policies give.
     pub fn of(policies: Vec<Arc<Rules>>) -> Acl {
         Acl { policies, ..Acl::default() }
+    }
+
+    /// Like [`Acl::of`], with the meaning that the policies have in `state`.
+    pub(crate) fn of_stored(policies: Vec<Arc<Rules>>, state: &State) -> Acl {
+        Acl { policies, variables_cover_keys: state.variables_cover_keys(), ..Acl::default() }
     }
 
     /// Returns these permissions in the form in which they may outlast their request.
@@ -257,7 +256,7 @@ impl Acl {
 
     /// Whether a capability on a variable is allowed.
     pub fn allows_variable(&self, namespace: &str, path: &str, capability: VarCapability) -> bool {
-        self.management || has(self.effective_bits(|policy| &policy.variables, namespace, path), capability.bit())
+        self.management || self.rules_allow(Blocks::Variables, namespace, path, capability.bit())
     }
 
     /// Returns the result of [`Acl::allows_variable`] for all paths that have this prefix, or `None` if it may depend
@@ -268,23 +267,23 @@ impl Acl {
         prefix: &str,
         capability: VarCapability,
     ) -> Option<bool> {
-        let is_uniform = self.policies().all(|policy| policy.variables.is_uniform_under(namespace, prefix));
+        let is_uniform = self.is_uniform_under(Blocks::Variables, namespace, prefix);
         is_uniform.then(|| self.allows_variable(namespace, prefix, capability))
     }
 
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
     pub(crate) fn has_variable_rules(&self, namespace: &str) -> bool {
-        self.has_rules_in(|policy| &policy.variables, namespace)
+        self.has_rules_in(Blocks::Variables, namespace)
     }
 
-    fn has_rules_in(&self, select: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str) -> bool {
+    fn has_rules_in(&self, blocks: Blocks, namespace: &str) -> bool {
         let stands = |set: &RuleSet| {
             set.exact.contains_key(namespace)
                 || set.globs.iter().any(|glob| glob.namespace.matches(namespace))
                 || (namespace == "*" && !set.is_empty())
         };
-        self.management || self.policies().map(select).any(stands)
+        self.management || self.sets(blocks).any(stands)
     }
 
     /// Whether the namespace may be seen: any capability but deny. For `*`: whether any may.
@@ -292,12 +291,12 @@ impl Acl {
         if namespace == "*" && self.policies().any(|policy| policy.namespaces.all_bits().any(|bits| has(bits, SEES))) {
             return true;
         }
-        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), SEES)
+        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace), SEES)
     }
 
     /// Whether a capability on the jobs of a namespace is allowed.
     pub(crate) fn allows_jobs(&self, namespace: &str, capability: JobCapability) -> bool {
-        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), capability.bit())
+        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace), capability.bit())
     }
 
     /// Whether the rule of some namespace grants a capability on its jobs.
@@ -308,17 +307,17 @@ impl Acl {
 
     /// Whether a node pool may be read.
     pub(crate) fn reads_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), READ)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name), READ)
     }
 
     /// Whether a node pool may be written.
     pub(crate) fn writes_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), WRITE)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name), WRITE)
     }
 
     /// Whether a node pool may be removed.
     pub(crate) fn deletes_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), DESTROY)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name), DESTROY)
     }
 
     /// Returns whether `node:read` is allowed.
@@ -370,24 +369,9 @@ impl Acl {
         self.policies().map(of).max().unwrap_or_default()
     }
 
-    /// Returns the effective capability set: that of the exact rule or else of the best glob, united over all policies
-    /// that have the same rule.
-    fn effective_bits(&self, select: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str, path: &str) -> Bits {
-        let policies = self.policies_to_check();
-        let sets = || policies.clone().map(&select);
-        let exact = sets().filter_map(|set| set.exact(namespace, path)).reduce(|all, bits| all | bits);
-        if let Some(bits) = exact {
-            return bits;
-        }
-        let mut best: Option<(&Glob, Bits)> = None;
-        for glob in sets().filter_map(|set| set.glob(namespace, path)) {
-            best = match best {
-                Some((kept, bits)) if kept.order() < glob.order() => Some((kept, bits)),
-                Some((kept, bits)) if kept.order() == glob.order() => Some((kept, bits | glob.bits)),
-                _ => Some((glob, glob.bits)),
-            };
-        }
-        best.map_or(0, |(_, bits)| bits)
+    /// Returns the capabilities of the rule that applies to a namespace or a node pool.
+    fn effective_bits(&self, select: fn(&CompiledPolicy) -> &RuleSet, name: &str) -> Bits {
+        best_rule(self.policies_to_check().map(select).map(InForce::all), name, "").1
     }
 }
 

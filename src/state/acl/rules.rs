@@ -3,6 +3,9 @@
 //! Parsing is a pure function of the text, so every replica gets the same rules. Rules for features that holdfast does
 //! not serve are validated too, and kept for clients that read the policy. Source: Nomad `acl/policy.go`.
 
+mod lost_keys;
+mod rewriting;
+
 use crate::state::acl::blocks::{blocks, failed, items_named, labelled};
 use crate::state::acl::capabilities;
 use crate::state::acl::consul::ConsulAcl;
@@ -11,6 +14,7 @@ use crate::state::acl::permissions::CompiledPolicy;
 use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
+pub(crate) use self::rewriting::with_key_rules;
 pub(crate) use crate::state::acl::permissions::published_by_rules;
 pub use crate::state::acl::permissions::{Acl, VarCapability};
 pub(crate) use crate::state::acl::permissions::{JobCapability, OperatorCapability};
@@ -88,13 +92,14 @@ impl Rules {
     /// # Errors
     /// Returns the text for the policy's author, without the prefix `failed to parse rules: `.
     pub fn parse(text: &str) -> Result<Rules, String> {
+        hcl::check_length(text).map_err(failed)?;
         Rules::read(text, KeyMatching::Checked)
     }
 
     /// Parses a stored policy, which may predate the rejection of unknown keys: those are skipped. Returns empty rules
-    /// if the text cannot be parsed at all.
+    /// if the text cannot be parsed at all. It may have any length, since the migration has added to it.
     pub(super) fn parse_stored(text: &str) -> Rules {
-        let why = match Rules::parse(text) {
+        let why = match Rules::read(text, KeyMatching::Checked) {
             Ok(rules) => return rules,
             Err(why) => why,
         };
@@ -116,6 +121,11 @@ impl Rules {
         self.refused.as_deref()
     }
 
+    /// Whether both policies consist of the same rules, however they are written.
+    pub(crate) fn has_same_rules(&self, other: &Rules) -> bool {
+        self.compiled == other.compiled
+    }
+
     /// Describes the rules that allow publishing services and writing Consul's keys.
     pub(crate) fn writes_in_words(&self) -> impl Iterator<Item = String> {
         self.namespaces.iter().flat_map(|block| {
@@ -132,17 +142,19 @@ impl Rules {
         })
     }
 
-    /// Whether a rule denies a service or a key.
+    /// Whether a rule denies a namespace, a service or a key.
     pub(crate) fn denies_writes(&self) -> bool {
         let mut rules = self.namespaces.iter().flat_map(|it| it.services.iter().chain(it.keys.iter().flatten()));
-        rules.any(|rule| rule.policy == "deny" || rule.capabilities.iter().any(|it| it == "deny"))
+        let denies = |words: &[String]| words.iter().any(|it| it == "deny");
+        rules.any(|rule| rule.policy == "deny" || denies(&rule.capabilities))
+            || self.namespaces.iter().any(|block| denies(&block.capabilities))
     }
 
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());
         }
-        let mut items = hcl::read(text).map_err(failed)?;
+        let mut items = hcl::read_unlimited(text).map_err(failed)?;
         let unknown = if keys == KeyMatching::AsWritten { None } else { keys::normalize(text, &mut items) };
         let mut top = TopLevel { items: &items, extra: Vec::new() };
         let mut rules = Rules {

@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::acl::consul_tables::ConsulTables;
+use crate::state::acl::migration::Migration;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
 use crate::state::events::{self, Event};
@@ -38,13 +39,25 @@ pub(in crate::state) struct AclTables {
     pub(super) bootstrap_index: Index,
     pub(in crate::state) one_time: OneTimeTokens,
     pub(super) consul: ConsulTables,
+    pub(super) migration: Migration,
 }
 
 impl Default for AclTables {
     fn default() -> AclTables {
         let (tokens, policies, roles) = (Table::weighed(), Table::weighed(), Table::weighed());
-        let (secrets, expirations, role_names, bootstrap_index, one_time, consul) = Default::default();
-        AclTables { tokens, secrets, expirations, policies, roles, role_names, bootstrap_index, one_time, consul }
+        let (secrets, expirations, role_names, bootstrap_index, one_time, consul, migration) = Default::default();
+        AclTables {
+            tokens,
+            secrets,
+            expirations,
+            policies,
+            roles,
+            role_names,
+            bootstrap_index,
+            one_time,
+            consul,
+            migration,
+        }
     }
 }
 
@@ -142,7 +155,7 @@ impl AclTables {
         }
         for policy in policies.into_iter().filter_map(|name| current.policies.row(name)) {
             if self.policies.row(&policy.body.name).is_none() {
-                self.put_policy(index, Arc::clone(policy));
+                self.put_policy(index, self.adopted(current, policy, index));
             }
         }
     }
@@ -384,6 +397,10 @@ impl State {
     /// Returns the policy with this name.
     pub fn policy(&self, name: &str) -> Option<&Arc<Policy>> {
         self.acl.policies.row(name)
+    }
+
+    pub(crate) fn has_policies(&self) -> bool {
+        !self.acl.policies.is_empty()
     }
 
     /// Returns the policies whose names are in a span.

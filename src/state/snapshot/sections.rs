@@ -77,6 +77,7 @@ sections! {
     absent_servers::SECTION => absent_servers,
     acl::consul_tables::auth::SECTION,
     var::history::losses::SECTION,
+    acl::migration::SECTION,
 }
 
 // Checks the list at compile time.

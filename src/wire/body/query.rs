@@ -73,6 +73,14 @@ wire_structs! {
     pub struct GenericResponse {
         ..meta: WriteMeta,
     }
+    /// A [`GenericResponse`] with the warnings that ACL.UpsertPolicies may add.
+    pub struct WarningsResponse {
+        ..meta: WriteMeta,
+        + {
+            /// Harm that the write may have done.
+            warnings: Vec<String> = "Warnings",
+        }
+    }
     /// The original caller of a forwarded call ([`CALLER`]).
     pub struct CallerInfo {
         /// The caller's address, as `ip:port`.

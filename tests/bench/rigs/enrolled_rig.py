@@ -24,6 +24,9 @@ POLICY = """namespace "default" {
   variables {
     path "bench/*" { capabilities = ["read", "write"] }
   }
+  keys {
+    path "bench/*" { capabilities = ["read", "write"] }
+  }
 }
 node { policy = "read" }
 """

@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use crate::rig::cli::{self, Ran};
@@ -175,6 +176,99 @@ fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
         restart(cluster, load, other, Some(&previous));
         assert_eq!(cluster.until_leader(), at);
     });
+}
+
+/// A policy of the latest release, in which a `variables` block also covers keys.
+const VARIABLES_POLICY: &str = r#"namespace "default" { variables {
+    path "*" { capabilities = ["read", "write"] }
+    path "secret" { capabilities = ["deny"] }
+} }"#;
+
+/// Upgrades a cluster with ACLs whose servers all run the latest release. A token with [`VARIABLES_POLICY`] must keep
+/// its keys and its deny, whichever server leads.
+fn upgrade_with_a_variables_policy(mut cluster: Cluster, root: &str) {
+    let token = ["acl", "token", "create", "--json", "--policy", "app"];
+    let token = cluster.daemon(0).holdfast_as(root, &token).json()["secret"].as_str().unwrap().to_owned();
+    cluster.daemon(0).holdfast_as(root, &["kv", "put", "secret", "v"]).ok();
+    let servers: Vec<String> = cluster.running().into_iter().map(|at| cluster.address(at).to_string()).collect();
+    let assert_keeps_keys = |servers: &str, must_answer: bool| {
+        for (line, is_denied) in [("kv put open v", false), ("kv get open", false), ("kv get secret", true)] {
+            let mut command = cli::program();
+            command.env("HOLDFAST_RPC_ADDR", servers).env("HOLDFAST_TOKEN", &token).args(line.split(' '));
+            let ran = Ran::of(command.output().unwrap());
+            let (was_allowed, was_denied) = (ran.status == Some(0), ran.err.contains("Permission denied"));
+            let (right, wrong) = if is_denied { (was_denied, was_allowed) } else { (was_allowed, was_denied) };
+            assert!(!wrong && (right || !must_answer), "{line} at {servers}: {ran:?}");
+        }
+    };
+    let has_keys_block = |cluster: &Cluster| {
+        cluster.daemon(0).holdfast_as(root, &["acl", "policy", "info", "app"]).ok().contains("keys {")
+    };
+    for at in cluster.running() {
+        // While a server runs the release, the policy stays as it is and may be applied again.
+        assert!(!has_keys_block(&cluster));
+        apply_variables_policy(&cluster, root, "app").ok();
+        std::thread::scope(|scope| {
+            // The sender ends the loop when it is dropped, also by a panic.
+            let (_restarting, restarted) = mpsc::channel::<()>();
+            let (assert_keeps_keys, all) = (&assert_keeps_keys, servers.join(","));
+            scope.spawn(move || {
+                while restarted.try_recv() == Err(TryRecvError::Empty) {
+                    assert_keeps_keys(&all, false);
+                }
+            });
+            assert_eq!(cluster.stop(at), Some(0));
+            run(&mut cluster, at, None);
+            cluster.until_ready();
+        });
+        servers.iter().for_each(|server| assert_keeps_keys(server, true));
+    }
+    eventually("the migration", || has_keys_block(&cluster).then_some(()));
+    assert!(cluster.daemon(cluster.until_leader()).log.until("policies got a keys block").contains("anonymous,app"));
+    assert!(apply_variables_policy(&cluster, root, "app").failed(1).contains("would lose a deny"));
+    servers.iter().for_each(|server| assert_keeps_keys(server, true));
+}
+
+fn apply_variables_policy(cluster: &Cluster, root: &str, name: &str) -> Ran {
+    let file = cluster.daemon(0).setup.folder().join("policy.hcl");
+    std::fs::write(&file, VARIABLES_POLICY).unwrap();
+    cluster.daemon(0).holdfast_as(root, &["acl", "policy", "apply", name, file.to_str().unwrap()])
+}
+
+/// Bootstraps the ACLs, and stores the policies of the token and of the rig's own writes. Returns the management token.
+fn store_variables_policies(cluster: &Cluster) -> String {
+    cluster.until_leader();
+    let made = cluster.daemon(0).holdfast(&["acl", "bootstrap", "--json"]).json();
+    let root = made["secret"].as_str().unwrap().to_owned();
+    for name in ["app", "anonymous"] {
+        apply_variables_policy(cluster, &root, name).ok();
+    }
+    cluster.until_ready();
+    root
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_variables_policy_keeps_its_keys_throughout_an_upgrade() {
+    let mut cluster = Cluster::prepare(Shape::of(3).tables("[acl]\nenabled = true"));
+    (0..3).for_each(|at| run(&mut cluster, at, Some(&released::latest())));
+    let root = store_variables_policies(&cluster);
+    upgrade_with_a_variables_policy(cluster, &root);
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_variables_policy_keeps_its_keys_throughout_an_upgrade_on_postgres() {
+    let database = Postgres::start();
+    let tables = format!("[cluster.postgres]\nurl = {:?}\n[acl]\nenabled = true", database.url());
+    let mut cluster = Cluster::prepare(Shape::of(2).cluster("engine = \"postgres\"").tables(&tables));
+    run(&mut cluster, 0, Some(&released::latest()));
+    let root = store_variables_policies(&cluster);
+    cluster.give_secret(1);
+    run(&mut cluster, 1, Some(&released::latest()));
+    cluster.daemon(1).log.until("keys that were missing are on this server now");
+    upgrade_with_a_variables_policy(cluster, &root);
 }
 
 /// Kills a released server after a write, and reads it from this version.

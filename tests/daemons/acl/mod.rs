@@ -2,4 +2,5 @@
 
 mod consul;
 mod login;
+mod policies;
 mod tokens;

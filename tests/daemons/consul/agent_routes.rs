@@ -139,7 +139,7 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     put(&with(&root), "check/register", alias, 200);
     put(&with(&node), "maintenance?enable=false", Value::Null, 200);
     until_dig(&agent, "ssh", Ok(vec![9]));
-    let keys = "namespace \"default\" {\n variables {\n path \"*\" { capabilities = [\"write\"] }\n }\n}";
+    let keys = "namespace \"default\" {\n keys {\n path \"*\" { capabilities = [\"write\"] }\n }\n}";
     acl("policy/keys", &root, json!({ "Name": "keys", "Rules": keys }));
     let writer = secret(acl("token", &root, json!({ "Type": "client", "Policies": ["keys"] })));
     let create = |token: &str| with(token).request("PUT", "session/create", r#"{"Checks": ["far"], "TTL": "1h"}"#);

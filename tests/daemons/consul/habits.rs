@@ -66,7 +66,7 @@ fn no_copy_is_silent_about_keys_that_the_token_may_only_list() {
     let daemon = Daemon::start(&format!("{LISTEN}[acl]\nenabled = true\n"));
     let root = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
     let consul = Consul::of(&daemon).with_token(&root).ready();
-    let rules = r#"namespace "default" { variables {
+    let rules = r#"namespace "default" { variables { path "*" { capabilities = ["list"] } } keys {
         path "*" { capabilities = ["list", "write"] }
         path "app/open*" { capabilities = ["read"] }
         path "blind/*" { capabilities = ["destroy"] }

@@ -248,7 +248,7 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
     let management = secret(post("/v1/acl/bootstrap", "", json!({})));
     let token = |namespace: &str| {
         let paths = r#"path "pg/*" { capabilities = ["read", "write", "destroy"] }"#;
-        let rules = format!("namespace {namespace:?} {{\n variables {{\n {paths}\n }}\n}}\n");
+        let rules = format!("namespace {namespace:?} {{\n keys {{\n {paths}\n }}\n}}\n");
         assert_eq!(
             post(&format!("/v1/acl/policy/{namespace}"), &management, json!({"Name": namespace, "Rules": rules}))
                 .status,

@@ -103,11 +103,11 @@ pub fn with_acls(config: &str) -> (Daemon, String) {
     (daemon, root)
 }
 
-/// Returns a token called `name` with these capabilities on the paths under `app/`.
+/// Returns a token called `name` with these capabilities on the variables and keys under `app/`.
 pub fn token_with(daemon: &Daemon, root: &str, name: &str, capabilities: &[&str]) -> String {
     let file = daemon.setup.folder().join("rules.hcl");
     let rule = format!("path \"app/*\" {{ capabilities = {capabilities:?} }}");
-    fs::write(&file, format!("namespace \"default\" {{ variables {{ {rule} }} }}")).unwrap();
+    fs::write(&file, format!("namespace \"default\" {{ variables {{ {rule} }} keys {{ {rule} }} }}")).unwrap();
     daemon.holdfast_as(root, &["acl", "policy", "apply", name, file.to_str().unwrap()]).ok();
     let made = daemon.holdfast_as(root, &["acl", "token", "create", "--json", "--name", name, "--policy", name]).json();
     made["secret"].as_str().unwrap().to_owned()

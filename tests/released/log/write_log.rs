@@ -187,6 +187,7 @@ pub fn entries() -> Vec<Entry> {
     logins(&mut log);
     catalog_batches(&mut log);
     fair_histories(&mut log);
+    migrated_policies(&mut log);
     log.entries
 }
 
@@ -1377,5 +1378,27 @@ fn fair_histories(log: &mut Log) {
     let end = RestoreEnd { id: 111, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
     log.push(Command::RestoreBegin(RestoreBegin { id: 111, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 111, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreFinish { end, min_index: 0 });
+}
+
+/// Migrates policies in HCL, in JSON and with a fault, but no later one. Then a restore migrates them again.
+fn migrated_policies(log: &mut Log) {
+    let paths = r#"variables { path "app/*" { capabilities = ["read"] } path "app/\"\n" { capabilities = ["deny"] } }"#;
+    let plain = format!(r#"namespace "default" {{ {paths} }}"#);
+    let faulty = format!(r#"namespace "*" {{ policy = "read" polcy = "deny" {paths} }} node {{ policy = "read" }}"#);
+    let json = r#"{"namespace": {"a": {"variables": {"path": {"*": {"capabilities": ["write"]}}}}}}"#;
+    let upsert = |name: &str, rules: &str| Command::AclUpsertPolicies {
+        policies: vec![decoded(AclPolicy { name: name.into(), rules: rules.into(), ..Default::default() })],
+    };
+    for (name, rules) in [("plain", &*plain), ("faulty", &*faulty), ("json", json)] {
+        log.push(upsert(name, rules));
+    }
+    let saved = snapshot_bytes(&log.state);
+    log.push(Command::AclMigratePolicies);
+    log.push(upsert("later", &plain));
+    log.push(Command::AclMigratePolicies);
+    let end = RestoreEnd { id: 112, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 112, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 112, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end, min_index: 0 });
 }

@@ -41,7 +41,7 @@ pub enum MetaHeaders {
 pub enum Rendering {
     /// The whole reply.
     Whole(MetaHeaders),
-    /// Headers only, with an empty body.
+    /// Headers only, with an empty body unless a write has warnings.
     Empty(MetaHeaders),
     /// The constant `true`, regardless of the reply.
     True,
@@ -130,6 +130,9 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
     match view.kind {
         Rendering::Whole(heads) => {
             Ok(json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty).with_headers(headers(heads, body)?))
+        }
+        Rendering::Empty(heads @ MetaHeaders::Write) if split(body, ["Warnings"])?.0[0].is_some() => {
+            Ok(only(body, &["Warnings"], pretty)?.with_headers(headers(heads, body)?))
         }
         Rendering::Empty(heads) => Ok(HttpReply { status: 200, headers: headers(heads, body)?, body: Vec::new() }),
         Rendering::True => Ok(json_reply(200, "true".to_owned(), pretty)),

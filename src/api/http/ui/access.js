@@ -139,10 +139,10 @@ const EXAMPLE = `namespace "default" {
 node { policy = "read" }
 `;
 
-/** Writes or deletes a policy by check-and-set. Says its new index, or null if it no longer has `index`. */
+/** Writes or deletes a policy by check-and-set. Says the reply, or null if it no longer has `index`. */
 async function writePolicy(method, name, index, body) {
 	const reply = await call(method, `/v1/holdfast/policy/${encodeURIComponent(name)}?cas=${index}`, { body, accept: [409] });
-	return reply.status === 409 ? null : reply.index;
+	return reply.status === 409 ? null : reply;
 }
 
 function policy(root, old, signal) {
@@ -187,9 +187,11 @@ function policyEditor(box, base) {
 		const at = name.value.trim();
 		said.textContent = '';
 		other.replaceChildren();
+		let warnings = [];
 		await edit.save(async () => {
 			const written = await writePolicy('PUT', at, index, { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job });
-			index = written ?? index;
+			index = written?.index ?? index;
+			warnings = written?.data?.Warnings ?? [];
 			return written === null || null;
 		}, async isRefused => {
 			if (isRefused && isNew) throw new Error(`A policy named ${at} exists already, and was not changed. Choose another name.`);
@@ -200,7 +202,7 @@ function policyEditor(box, base) {
 			edit.markSaved();
 			news.textContent = '';
 			if (isNew) goTo('/ui/access');
-			else said.textContent = 'Saved.';
+			else said.textContent = ['Saved.', ...warnings.map(text => `Warning: ${text}.`)].join(' ');
 		});
 	}
 

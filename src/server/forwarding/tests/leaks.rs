@@ -117,7 +117,7 @@ impl World {
         }
         let mut rules = "node { policy = \"read\" }\nagent { policy = \"read\" }\n".to_owned();
         for namespace in std::collections::BTreeSet::from(namespaces) {
-            rules += &format!("namespace {namespace:?} {{ variables {{\n{blocks}}} }}\n");
+            rules += &format!("namespace {namespace:?} {{ variables {{\n{blocks}}} keys {{\n{blocks}}} }}\n");
         }
         let policies = vec![AclPolicy { name: "random".to_owned(), rules, ..AclPolicy::default() }];
         leader.apply(Command::AclUpsertPolicies { policies });

@@ -2,3 +2,4 @@
 
 mod fences;
 mod history;
+mod policy_migration;

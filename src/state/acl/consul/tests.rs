@@ -112,7 +112,7 @@ fn identities_have_consuls_rules() {
 #[test]
 fn the_default_policy_yields_to_a_rule_of_either_kind() {
     let own = r#"namespace "default" {
-        variables { path "secret/*" { capabilities = ["deny"] } path "*" { capabilities = ["read"] } }
+        keys { path "secret/*" { capabilities = ["deny"] } path "*" { capabilities = ["read"] } }
         service "db" { policy = "read" }
     }"#;
     let acl = mixed(&[own], &[r#"key "fixed" { policy = "read" } session "n1" { policy = "read" }"#], true);
@@ -187,7 +187,8 @@ fn a_keys_block_covers_no_variable() {
     let acl = mixed(&[keys], &[], false);
     assert!(acl.allows_some_key(NS, Write) && acl.allows_all_keys_under(NS, "", Destroy));
     assert!(!acl.allows_variable(NS, "a", List) && !acl.has_variable_rules(NS) && !acl.allows_key("other", "a", Read));
-    assert_eq!(levels(&mixed(&[keys, denies], &[], false), &["a", "secret/a"]), "w-");
+    assert_eq!(levels(&mixed(&[keys, denies], &[], false), &["a", "secret/a"]), "ww");
+    assert_eq!(levels(&mixed(&[keys, &denies.replace("variables", "keys")], &[], false), &["a", "secret/a"]), "w-");
     assert!(Rules::parse(r#"namespace "default" { keys {} }"#).is_err());
     // A stored policy with another unknown key is older than the block.
     let stored = Rules::parse_stored(&keys.replace("keys {", "typo = 1 keys {"));

@@ -13,7 +13,8 @@ use super::{Acl, CompiledPolicy, DENY, Glob, JobCapability, Level, RuleSet, Rule
 impl Glob {
     /// Whether the rule takes precedence over the default policy, which ranks like a rule for `*` in the namespace.
     pub(super) fn overrides_default(&self, namespace: &str) -> bool {
-        self.literal_bytes > namespace.len() || (self.literal_bytes == namespace.len() && self.bits & DENY != 0)
+        let is_narrow = || self.literal_bytes == namespace.len() || self.path.literal_bytes() > 0;
+        self.literal_bytes > namespace.len() || (self.bits & DENY != 0 && is_narrow())
     }
 }
 

@@ -8,10 +8,33 @@ use super::bits::Bits;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pattern(pub(super) Box<str>);
 
+/// The rank of a name or a pattern among those that match the same text. The greater one is more specific.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Specificity {
+    literal_bytes: usize,
+    is_exact: bool,
+}
+
+impl Specificity {
+    pub(super) fn of(pattern: &str) -> Specificity {
+        let literal_bytes = pattern.bytes().filter(|byte| *byte != b'*').count();
+        Specificity { literal_bytes, is_exact: literal_bytes == pattern.len() }
+    }
+}
+
+/// Returns whether a pattern that is not compiled matches all of `name`.
+pub(in crate::state::acl) fn pattern_matches(pattern: &str, name: &str) -> bool {
+    Pattern(pattern.into()).matches(name)
+}
+
 impl Pattern {
+    pub(super) fn specificity(&self) -> Specificity {
+        Specificity::of(&self.0)
+    }
+
     /// Returns the number of bytes that are not wildcards. The more there are, the less of a name the wildcards match.
     pub(super) fn literal_bytes(&self) -> usize {
-        self.0.bytes().filter(|byte| *byte != b'*').count()
+        self.specificity().literal_bytes
     }
 
     /// Returns whether the pattern matches all of `name`.

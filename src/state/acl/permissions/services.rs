@@ -3,7 +3,8 @@
 use crate::state::acl::consul::{Need, Resource};
 use crate::wire::body::registration::OwnRule;
 
-use super::{Acl, Bits, DENY, JobCapability, READ, RuleSet, Rules, WRITE, has};
+use super::patterns::Specificity;
+use super::{Acl, Bits, Blocks, DENY, JobCapability, READ, RuleSet, Rules, WRITE, has};
 
 /// The namespaces of an [`OwnRule`] that stands for one of Consul's, whose name has no wildcards and keeps its letter
 /// case. No namespace has such a name.
@@ -44,10 +45,15 @@ impl Acl {
             return vec![rule(namespace, "*", true)];
         }
         let is_denied = self.denies_namespace(namespace);
-        let blocks = self.policies.iter().flat_map(|rules| &rules.namespaces).filter(|_| !is_denied);
-        let mut rules: Vec<_> = blocks
-            .flat_map(|block| block.services.iter().map(|it| rule(&block.name, &it.name, it.policy == "write")))
-            .collect();
+        let mut rules = Vec::new();
+        for (policy, denied) in self.with_denies_of_others(namespace).filter(|_| !is_denied) {
+            for block in &policy.namespaces {
+                let counts = Some(Specificity::of(&block.name)) > denied;
+                rules.extend(
+                    block.services.iter().map(|it| rule(&block.name, &it.name, counts && it.policy == "write")),
+                );
+            }
+        }
         let Some(consul) = self.consul() else { return rules };
         let allows_by_default = consul.allows_by_default && !is_denied;
         if !consul.has_rules(Resource::Service) {
@@ -64,7 +70,7 @@ impl Acl {
     }
 
     pub(super) fn denies_namespace(&self, namespace: &str) -> bool {
-        self.effective_bits(|policy| &policy.namespaces, namespace, "") & DENY != 0
+        self.effective_bits(|policy| &policy.namespaces, namespace) & DENY != 0
     }
 
     /// Whether the instances of a service may be read.
@@ -78,7 +84,7 @@ impl Acl {
     }
 
     fn has_service_rule(&self, namespace: &str, name: &str, wanted: Bits) -> bool {
-        let denied = self.effective_bits(|policy| &policy.namespaces, namespace, "") & DENY;
-        has(self.effective_bits(|policy| &policy.services, namespace, &name.to_ascii_lowercase()) | denied, wanted)
+        self.rules_allow(Blocks::Services, namespace, &name.to_ascii_lowercase(), wanted)
+            && !self.denies_namespace(namespace)
     }
 }

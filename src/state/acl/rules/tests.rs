@@ -1,5 +1,7 @@
 //! Tests of the policy language: the permissions of each rule, and every error.
 
+mod migration;
+
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 

@@ -47,7 +47,7 @@ export function keyList(prefix, from, signal) {
 	let next = '';
 	const list = table('Keys', ['Name', ['Kind', 'end']]);
 	const [none, more] = [h('p', { class: 'quiet' }), h('p')];
-	const listed = { what: 'keys', only: caller.isConsul ? 'that Consul’s rules key and key_prefix let you read' : 'for which you have the permission variables:list' };
+	const listed = { what: 'keys', only: caller.isConsul ? 'that Consul’s rules key and key_prefix let you read' : 'for which you have the permission keys:list' };
 	const panel = new Panel({ signal, ...listed, draw }, list.el, none, more);
 	const found = nameSearch({
 		...listed, path: '/v1/holdfast/consul/keys', field: 'Key', nameOf: (/** @type {string} */ key) => key, placeholder: 'Part of any key',

@@ -1,0 +1,95 @@
+//! Migrates the policies from the time when a `variables` block also covered Consul's keys.
+//!
+//! Until `AclMigratePolicies`, the state keeps that meaning. The command gives each policy the equivalent `keys` block.
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::acl::rules::with_key_rules;
+use crate::state::acl::tokens::{AclTables, changed};
+use crate::state::acl::{Policy, hashes};
+use crate::state::events::{self, Event};
+use crate::state::section::{Section, tag};
+use crate::state::{Applied, State};
+use crate::wire::body::acl::AclPolicy;
+use crate::wire::entry::CommandTag;
+use crate::wire::msgpack::Msg;
+
+/// The record of the migration.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Migration {
+    /// Index of the migration, or of the last restore since; 0 before it.
+    index: Index,
+    /// The policies that were rewritten at that index, for the servers' logs.
+    names: Arc<Vec<String>>,
+}
+
+impl Policy {
+    /// Returns this policy with the `keys` block that keeps its meaning, or `None` if it needs none.
+    fn migrated(&self, index: Index) -> Option<Arc<Policy>> {
+        let mut body = AclPolicy { rules: with_key_rules(&self.rules)?, modify_index: index.0, ..self.body.clone() };
+        body.hash = hashes::of_policy(&body);
+        Some(Arc::new(Policy::new(body)))
+    }
+}
+
+impl AclTables {
+    fn is_migrated(&self) -> bool {
+        self.migration.index != Index(0)
+    }
+
+    /// Applies `AclMigratePolicies`. A repetition changes nothing, because it would open keys to newer policies.
+    pub(in crate::state) fn migrate_policies(&mut self, index: Index) -> Applied {
+        if self.is_migrated() {
+            return Applied::default();
+        }
+        let rewritten: Vec<_> = self.policies.rows().filter_map(|policy| policy.migrated(index)).collect();
+        let names = Arc::new(rewritten.iter().map(|policy| policy.body.name.clone()).collect());
+        self.migration = Migration { index, names };
+        let events = rewritten.iter().map(|policy| Event::of_policy(events::ACL_POLICY_UPSERTED, policy)).collect();
+        rewritten.into_iter().for_each(|policy| self.put_policy(index, policy));
+        changed(events)
+    }
+
+    /// Returns a policy of the `source` tables in the form in which it has the same meaning in these.
+    pub(super) fn adopted(&self, source: &AclTables, policy: &Arc<Policy>, index: Index) -> Arc<Policy> {
+        let migrated = (self.is_migrated() && !source.is_migrated()).then(|| policy.migrated(index));
+        migrated.flatten().unwrap_or_else(|| Arc::clone(policy))
+    }
+}
+
+impl State {
+    /// Whether `variables` blocks still cover Consul's keys, because the policies have not been migrated.
+    pub(crate) fn variables_cover_keys(&self) -> bool {
+        !self.acl.is_migrated()
+    }
+
+    /// Returns the index of the migration, or of the last restore since, and the policies that were rewritten then.
+    pub(crate) fn policy_migration(&self) -> (Index, &[String]) {
+        (self.acl.migration.index, &self.acl.migration.names)
+    }
+}
+
+pub(in crate::state) const SECTION: Section = Section {
+    tag: tag::POLICY_MIGRATION,
+    name: "migration of policies",
+    introduced_with: Some(CommandTag::AclMigratePolicies),
+    index: |state| state.acl.migration.index,
+    rows: |state| Box::new(state.acl.migration.names.iter().map(Msg::to_bytes)),
+    restore_row: |state, d| {
+        Arc::make_mut(&mut state.acl.migration.names).push(String::decode(d)?);
+        Ok(())
+    },
+    restore_index: |state, index| state.acl.migration.index = index,
+    // This precedes `on_restore`, in which enrolments add policies of the current state.
+    reconcile: |restored, current, restore| {
+        restored.acl.migration.names = Arc::default();
+        if current.acl.is_migrated() {
+            restored.acl.migrate_policies(restore.at.index);
+        }
+    },
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.acl.migration.index = most,
+    listed_rows: |_| 0,
+    nomad_rows: None,
+};

@@ -266,7 +266,7 @@ pub mod wire {
             pub use crate::wire::entry::object::ObjectWrite;
         }
         pub mod restore {
-            pub use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+            pub use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd, Scope};
         }
         pub mod secret {
             pub use crate::wire::entry::secret::{SecretCopy, WithSecrets};

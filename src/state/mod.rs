@@ -45,6 +45,7 @@ use smallvec::SmallVec;
 use crate::base::id::{Index, Term};
 use crate::state::table::{Span, SpanRows};
 use crate::wire::body::kv::KvTxnOutcome;
+use crate::wire::entry::restore::Scope;
 use crate::wire::entry::{Command, Entry};
 
 use self::absent_servers::AbsentServers;
@@ -62,7 +63,8 @@ use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::offsets::Offsets;
 use self::operator::Operator;
 use self::recovery::Recovery;
-use self::restore::{Restore, Scope};
+use self::restore::Restore;
+use self::restore::rebuilds::Rebuilds;
 use self::retired_keys::RetiredKeys;
 use self::secret::copies::SecretCopies;
 pub(crate) use self::secret::same_secret_bytes;
@@ -102,6 +104,7 @@ pub struct State {
     enrolments: Enrolments,
     recovery: Recovery,
     absent_servers: AbsentServers,
+    rebuilds: Rebuilds,
 }
 
 /// The effects of applying an entry.
@@ -350,6 +353,9 @@ impl State {
             Command::RestoreOwn { end, min_index } => self.finish_restore(at, end, *min_index, Scope::Data),
             Command::RestoreKeepingAcls { end, min_index } => {
                 self.finish_restore(at, end, *min_index, Scope::DataAndHistory)
+            }
+            Command::RestoreScoped { end, min_index, scope, cluster } => {
+                self.finish_scoped_restore(at, end, *min_index, *scope, cluster)
             }
             Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
             Command::IndexSkip { min_index } => {

@@ -5,6 +5,9 @@
 //!
 //! **Invariant:** a restored state has no index above the API index of the entry that ended the restore.
 
+pub(crate) mod rebuilds;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::Vector;
@@ -18,7 +21,8 @@ use crate::state::table::EntryPosition;
 use crate::state::watch::Touched;
 use crate::state::{Applied, ApplyResult, State, refused};
 use crate::wire::archive::MAX_STATE_BYTES;
-use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment};
+use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd, Scope};
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded, owned};
 
 /// Highest API index to which a restore may lead. The writes that follow stay below 2^53, up to which JSON numbers are
@@ -45,16 +49,6 @@ impl std::fmt::Debug for Staged {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Staged({} of {} bytes)", self.received_bytes, self.total_bytes)
     }
-}
-
-/// The parts of a snapshot that a restore brings back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
-    All,
-    /// All but policies, roles and tokens, for a snapshot that has no ACLs.
-    DataAndHistory,
-    /// All but policies, roles, tokens, history and removed keys, any of which may have gone because it had leaked.
-    Data,
 }
 
 /// The entry that finishes a restore, as the tables need it.
@@ -115,23 +109,68 @@ impl State {
         min_index: u64,
         scope: Scope,
     ) -> Applied {
-        self.restore.take(end).map_or_else(refused, |restored| self.take_over(at, restored, min_index, scope))
+        self.restore.take(end).map_or_else(refused, |restored| self.take_over(at, restored, min_index, scope, ""))
     }
 
-    /// Returns the state of a new cluster whose first entry, of this time, has restored a snapshot.
+    /// Applies `RestoreScoped`.
+    pub(super) fn finish_scoped_restore(
+        &mut self,
+        at: EntryPosition,
+        end: &RestoreEnd,
+        min_index: u64,
+        scope: Scope,
+        cluster: &str,
+    ) -> Applied {
+        self.restore.take(end).map_or_else(refused, |mut restored| {
+            restored.drop_revoked_nodes(self, at, cluster.is_empty());
+            self.take_over(at, restored, min_index, scope, cluster)
+        })
+    }
+
+    /// Removes from a snapshot the nodes and instances of the agents that the `current` state has revoked. If the
+    /// snapshot `is_own`, those include the agents whose enrolments have been removed since their revocation.
+    fn drop_revoked_nodes(&mut self, current: &State, at: EntryPosition, is_own: bool) {
+        let is_agent = |row: &&Enrolment| row.role == EnrolledRole::Agent;
+        let agents = || current.enrolments().filter(is_agent);
+        let in_force: BTreeSet<_> =
+            agents().filter(|row| row.revoked_at.is_none()).map(|row| &row.machine_id).collect();
+        let saved = self.enrolments().filter(is_agent).filter(|_| is_own && current.authorities().is_some());
+        let revoked = agents().chain(saved).filter(|row| !in_force.contains(&row.machine_id));
+        let ids: Vec<_> = revoked.filter_map(|row| Some(self.node_of_agent(row)?.id.to_string())).collect();
+        if !ids.is_empty() {
+            let applied = self.nodes.deregister(at, &ids);
+            self.liveness.follow_nodes(at.index, &applied);
+            self.follow_nodes(at, applied);
+        }
+    }
+
+    /// Returns the state of a new cluster whose first entry, of this time, has restored a snapshot of `cluster`.
     ///
     /// # Errors
     /// The index would be too high.
-    pub(crate) fn rebuilt_from(snapshot: State, unix_nanos: i64, min_index: u64) -> Result<State, String> {
+    pub(crate) fn rebuilt_from(
+        snapshot: State,
+        cluster: &str,
+        unix_nanos: i64,
+        min_index: u64,
+    ) -> Result<State, String> {
         let mut state = State { index: Index(1), time_unix_nanos: unix_nanos, ..State::new() };
         let at = EntryPosition { index: state.index, time_unix_nanos: unix_nanos, date_unix_nanos: unix_nanos };
-        match state.take_over(at, snapshot, min_index, Scope::All).result {
+        match state.take_over(at, snapshot, min_index, Scope::All, cluster).result {
             ApplyResult::Refused(why) => Err(why),
             _ => Ok(state),
         }
     }
 
-    fn take_over(&mut self, at: EntryPosition, mut restored: State, min_index: u64, scope: Scope) -> Applied {
+    /// Replaces the state with a snapshot. Unless `cluster` is empty, records that as a rebuild from the named cluster.
+    fn take_over(
+        &mut self,
+        at: EntryPosition,
+        mut restored: State,
+        min_index: u64,
+        scope: Scope,
+        cluster: &str,
+    ) -> Applied {
         let saved = restored.api_index();
         let index = at.index.max(Index(min_index.max(saved.0.saturating_add(1))));
         if index.0 > MAX_RESTORED_INDEX {
@@ -139,18 +178,32 @@ impl State {
         }
         self.offsets.raise_index(at.index, index);
         let (is_ahead, at) = (saved >= at.index, EntryPosition { index, ..at });
-        if scope != Scope::All {
+        let merged = self.rebuild_from(cluster).filter(|_| scope == Scope::DataAndLaterAcls);
+        let brings_acls = scope == Scope::All || merged.is_some();
+        let keeps_history = matches!(scope, Scope::Data | Scope::DataAndLaterAcls);
+        if !brings_acls {
             restored.acl = self.acl.clone();
         }
-        if scope == Scope::Data {
+        if keeps_history {
             // The leader re-encrypts the rows under a key that is not listed.
             restored.signing_keys.retain(|key| !self.is_key_removed(&key.key_id));
         }
         restored.reconcile(self, Restoring { at, is_ahead });
-        if scope == Scope::Data {
+        if let Some(rebuild) = merged {
+            let later = std::mem::replace(&mut restored.acl, self.acl.clone());
+            restored.acl.merge(&later, rebuild, index);
+        }
+        // In an entry of its own, the migration would pass for a change that was made after the rebuild.
+        if !cluster.is_empty() && restored.has_policies() {
+            restored.acl.migrate_policies(index);
+        }
+        if keeps_history {
             restored.continue_history(self, at);
         }
-        restored.history.losses.note_restore(&self.history.losses, at, scope != Scope::Data);
+        restored.history.losses.note_restore(&self.history.losses, at, !keeps_history);
+        if !cluster.is_empty() {
+            self.rebuilds.note(index, cluster, saved, brings_acls);
+        }
         self.replace_with(restored);
         replaced()
     }

@@ -682,6 +682,17 @@ commands! {
     /// Gives each policy a `keys` rule for each of its `variables` rules, which cover no keys from then on. Proposed by
     /// the leader. Only the first such entry has an effect.
     112 "ACLPolicyUpsertRequestType" AclMigratePolicies,
+    /// Like [`Command::RestoreFinish`] and its variants, but leaves out the nodes of revoked agents, and records a rebuild.
+    113 "RestoreRequestType" RestoreScoped {
+        /// The restore to finish.
+        end: RestoreEnd,
+        /// As in [`Command::RestoreFinish`].
+        min_index: u64,
+        /// The parts of the snapshot to bring back.
+        scope: restore::Scope,
+        /// The name of the snapshot's cluster. Empty if it has none, or if the snapshot counts as this cluster's own.
+        cluster: String,
+    },
 }
 
 impl Command {

@@ -14,7 +14,9 @@ use crate::api::portions;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Configuration, Envelope, Meta, Server, Tally};
-use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
+use crate::wire::body::operator::{
+    SnapshotBeforeRestore, SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse,
+};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, split_status};
 use crate::wire::methods::{OperatorSnapshotRestore, OperatorSnapshotSave};
@@ -159,7 +161,7 @@ pub(in crate::api) fn refuse(failure: &HandlerError) -> StreamOutcome {
 }
 
 /// Encodes the message that reports a successful restore and its index.
-pub(crate) fn restored(ctx: &Ctx, index: u64, warnings: Vec<String>) -> Vec<u8> {
+pub(crate) fn restored(ctx: &Ctx, index: u64, warnings: Vec<String>, backup: Option<SnapshotBeforeRestore>) -> Vec<u8> {
     let result = SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() };
-    SnapshotRestoreResponse { warnings: Some(warnings), result }.to_bytes()
+    SnapshotRestoreResponse { warnings: Some(warnings), result, backup }.to_bytes()
 }

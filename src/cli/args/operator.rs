@@ -185,6 +185,12 @@ pub(crate) enum SnapshotCommand {
         /// Also bring back policies, roles, tokens and history from this cluster's own snapshot
         #[arg(long)]
         all: bool,
+        /// Restore without saving the present state first
+        #[arg(long)]
+        no_backup: bool,
+        /// Do not ask at a terminal
+        #[arg(long)]
+        yes: bool,
         /// File with the snapshot's recovery key, unless that is the cluster's present one
         #[arg(long, value_name = "FILE")]
         keyring: Option<PathBuf>,

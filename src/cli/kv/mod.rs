@@ -100,7 +100,7 @@ fn is_interactive(context: &Context) -> bool {
 }
 
 /// Whether a person is there to be asked.
-fn asks(context: &Context, yes: bool) -> bool {
+pub(super) fn asks(context: &Context, yes: bool) -> bool {
     !yes && is_interactive(context)
 }
 

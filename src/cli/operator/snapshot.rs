@@ -7,22 +7,27 @@ use std::time::{Duration, Instant};
 use ring::digest;
 use serde_json::json;
 
+use crate::base::suggest::shell_word;
+use crate::base::time::format_rfc3339;
 use crate::cli::args::SnapshotCommand;
 use crate::cli::input::{self, Rereadable};
-use crate::cli::operator::keyring::about_recovery_key;
+use crate::cli::kv::{asks, confirm};
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
+use crate::cli::var::history::words::ago;
 use crate::cli::{Context, Exit, Failure, target};
 use crate::client::Error;
 use crate::console::log_line;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::snapshot_keys::SnapshotKeys;
-use crate::state::snapshot::summary::{first_pass, summarize_once};
+use crate::state::snapshot::summary::{Summary, first_pass, summarize_once};
 use crate::wire::archive;
-use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
+use crate::wire::body::operator::{
+    SnapshotBeforeRestore, SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse,
+};
 use crate::wire::body::query::GenericRequest;
-use crate::wire::class::{Class, ErrorKind};
+use crate::wire::class::Class;
 use crate::wire::json::push_base64;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::{Bytes, Msg};
@@ -42,8 +47,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 
 const NO_RECOVERY_KEY: &str = "--keyring needs a file with the recovery key here. Copy the files of a key ring into the \
                                directory keyring in the leader's data directory instead";
-const OLD_SERVERS: &str = "until all servers run this version, a restore also brings back the snapshot's policies, roles, \
-                           tokens and history. Nothing was changed; --all accepts that";
+const NO_BACKUP: &str = "the leader runs an earlier version, and has not saved the state from before the restore";
 
 /// Runs a `snapshot` subcommand.
 ///
@@ -53,10 +57,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
     match command {
         SnapshotCommand::Save { stale, file, .. } => save(context, out, *stale, file),
         SnapshotCommand::Inspect { file } => inspect(context, out, file),
-        SnapshotCommand::Restore { force, all, keyring, file } => {
+        SnapshotCommand::Restore { force, all, no_backup, yes, keyring, file } => {
+            let (force, all, no_backup) = (*force, *all, *no_backup);
             let request =
-                SnapshotRestoreRequest { force: *force, all: *all, write: context.write(), ..Default::default() };
-            restore(context, out, request, keyring.as_deref(), file)
+                SnapshotRestoreRequest { force, all, no_backup, write: context.write(), ..Default::default() };
+            restore(context, out, request, keyring.as_deref(), file, asks(context, *yes))
         }
     }
 }
@@ -186,19 +191,23 @@ fn restore(
     mut request: SnapshotRestoreRequest,
     keys: Option<&Path>,
     file: &Path,
+    is_asked: bool,
 ) -> Result<Exit, Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::in_file(input::name(file), error);
     let mut source = Rereadable::open(file)?;
-    let progress = Progress::new(context, "Checking the snapshot");
+    let mut progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
     let (meta, bytes) = archive::scan(&mut source, |_| ()).map_err(|error| wrong(&error))?;
     if keys.is_some() {
         let keys = SnapshotKeys::find(&meta, keys, &WrappingKeys::default()).map_err(Failure::Usage)?;
         request.recovery_key = keys.recovery.ok_or_else(|| Failure::Usage(NO_RECOVERY_KEY.to_owned()))?.to_text();
     }
-    let is_unknown = |error: Error| error.kind() == ErrorKind::UnknownMethod;
-    if !request.all && about_recovery_key(&context.client(), context.fresh_query()).is_err_and(is_unknown) {
-        return Err(Failure::Other(OLD_SERVERS.to_owned()));
+    if is_asked {
+        let read = source.rewound().map_err(|error| wrong(&error))?;
+        let ((_, held, _), _) = first_pass(read, |_| ()).map_err(|why| wrong(&why))?;
+        progress.end();
+        confirm(&question(&held, &request))?;
+        progress = Progress::new(context, "Uploading");
     }
     let source = source.rewound().map_err(|error| wrong(&error))?;
     let mut stream = context.client().open_stream(methods::OperatorSnapshotRestore, &request)?;
@@ -220,11 +229,40 @@ fn restore(
     // If sending failed, the server has probably replied with the reason.
     let reply = stream.next(PACKING_TIME_MAX);
     progress.end();
-    let SnapshotRestoreResponse { warnings, result } = restore_result(reply, sent)?;
-    for warning in warnings.unwrap_or_default() {
+    let SnapshotRestoreResponse { warnings, result, backup } = restore_result(reply, sent)?;
+    let lacks_backup = (backup.is_none() && !request.no_backup).then(|| NO_BACKUP.to_owned());
+    for warning in warnings.into_iter().flatten().chain(lacks_backup) {
         log_line(&format!("warning: {}", output::clean(&warning)));
     }
-    context.done(out, "Restored", &file.display().to_string(), result.meta.index)
+    let (name, index) = (file.display().to_string(), result.meta.index);
+    let mut value = json!({ "name": name, "index": index });
+    let mut text = format!("Restored {}, index {index}", output::clean(&name));
+    if let Some(backup) = backup {
+        let command = way_back(&backup);
+        let [server, line] = [&backup.server, &command].map(|text| output::clean(text));
+        text += &format!("\nThe earlier state is saved on the server {server}. To go back to it, run there:\n  {line}");
+        value["backup"] = json!({ "server": backup.server, "file": backup.file, "command": command });
+    }
+    context.print(out, &value, &text)
+}
+
+/// Describes a snapshot, and asks whether to restore it.
+fn question(held: &Summary, request: &SnapshotRestoreRequest) -> String {
+    let date = held.date_unix_nanos();
+    let written = format!("{}, at {}", ago(date), format_rfc3339(date / 1_000_000_000, 0));
+    let counts: String = held.counts().iter().map(|(name, count)| format!("  {name:<19}{count}\n")).collect();
+    let what = if request.all { "all data, policies, roles, tokens and history" } else { "all data" };
+    let saving = if request.no_backup { "is not saved" } else { "is saved first" };
+    format!(
+        "The snapshot's last write was {written}. It holds:\n{counts}The present state {saving}. Replace {what} with \
+         the snapshot's?"
+    )
+}
+
+/// Returns the command that takes a restore back.
+fn way_back(backup: &SnapshotBeforeRestore) -> String {
+    let all = if backup.needs_all { "--all " } else { "" };
+    format!("holdfast operator snapshot restore {all}{}", shell_word(&backup.file))
 }
 
 /// Interprets the reply to a restore. Once the archive is `sent`, a missing reply leaves the outcome unknown.

@@ -59,6 +59,7 @@ impl Applier {
                 | Command::RestoreFinish { .. }
                 | Command::RestoreOwn { .. }
                 | Command::RestoreKeepingAcls { .. }
+                | Command::RestoreScoped { .. }
         )
         .then_some(entry)
     }

@@ -131,7 +131,7 @@ pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
         (origin.is_ca_retired, has_retired_ca) = (backup.is_ca_retired(), backup.has_retired_ca());
         origin.revoked = backup.revoked.into_keys().chain(backup.outdated).collect();
         narrowed = backup.narrowed;
-        state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
+        state = State::rebuilt_from(backup.state, &backup.cluster, now.unix_nanos(), min_index)?;
     }
     let Origin { is_ca_retired, cas_retired_before, .. } = origin;
     let revoked =

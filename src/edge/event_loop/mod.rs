@@ -540,6 +540,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::KeysFetched(source, result) => self.feed(Input::KeysFetched(source, result)),
             InboxMessage::Renewed(result) => self.end_renewal(result),
             InboxMessage::PublicCertificateRead(reading) => self.end_public_reading(*reading),
+            InboxMessage::SavedBeforeRestore { id, result } => self.feed(Input::SavedBeforeRestore { id, result }),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
             InboxMessage::Node(input) => self.feed_node(input),
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),

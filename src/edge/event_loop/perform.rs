@@ -98,6 +98,14 @@ impl<M: Machine> EventLoop<M> {
                     self.follow_ups.push_back(Input::BackedUp(report));
                 }
             }
+            Output::SaveBeforeRestore(backup) => {
+                let (id, owner) = (backup.id, self.machine.backup_owner());
+                let folder = self.services.backups.as_ref().ok_or("there is no directory for backups".to_owned());
+                if let Err(error) = folder.and_then(|it| it.start_before_restore(*backup, owner, &self.services.inbox))
+                {
+                    self.follow_ups.push_back(Input::SavedBeforeRestore { id, result: Err(error) });
+                }
+            }
             Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
             Output::ForgetKey { key_id } => self.ask_files(FileRequest::SetKeyAside(key_id)),
             Output::ReloadServices(wanted) => self.start_services_reload(Some(wanted)),

@@ -6,6 +6,8 @@
 //! clusters are never touched, and a good backup is removed only when `keep` newer good ones exist. The server state
 //! machine decides when to take one.
 
+mod before_restore;
+
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -53,6 +55,8 @@ const SKEW_NANOS: i64 = 300 * ONE_SECOND_NANOS;
 #[derive(Clone, Debug)]
 pub(crate) struct BackupFolder {
     path: PathBuf,
+    /// The start of the files' names, which the region follows.
+    prefix: &'static str,
     region: String,
     /// Free space that backups must leave on the file system, in bytes.
     floor_bytes: u64,
@@ -85,7 +89,13 @@ impl BackupFolder {
     pub(crate) fn new(config: &Config, data_dir: &Path) -> BackupFolder {
         let path = config.backup_dir.clone().unwrap_or_else(|| data_dir.join(FOLDER));
         let data_dir = config.postgres.is_none().then(|| data_dir.to_owned());
-        BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes, data_dir }
+        BackupFolder {
+            path,
+            prefix: "holdfast",
+            region: config.region.clone(),
+            floor_bytes: config.min_free_bytes,
+            data_dir,
+        }
     }
 
     /// Runs a backup request on a new thread, which sends [`InboxMessage::BackedUp`] to the event loop.
@@ -187,7 +197,7 @@ impl BackupFolder {
             let unfinished = name.strip_suffix(UNFINISHED);
             let tagged = unfinished.and_then(|name| name.rsplit_once('.')).filter(|(stem, _)| stem.ends_with(".snap"));
             let stem = tagged.map(|(stem, _)| stem).or(unfinished).unwrap_or(&name);
-            let Some(at) = time_of(&self.region, stem) else { continue };
+            let Some(at) = time_of(self.prefix, &self.region, stem) else { continue };
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
@@ -232,7 +242,7 @@ impl BackupFolder {
             .map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = after.unwrap_or(i64::MIN).max(at.unix_nanos());
         let name_at =
-            |at| format!("holdfast-{}-{}-{index}.snap", self.region, WallTime::from_unix_nanos(at).basic_utc());
+            |at| format!("{}-{}-{}-{index}.snap", self.prefix, self.region, WallTime::from_unix_nanos(at).basic_utc());
         let unfinished = self.path.join(format!("{}.{tag}{UNFINISHED}", name_at(at)));
         let names = (0..NAMES_MAX).map(|nth| name_at(at.saturating_add(nth * ONE_SECOND_NANOS)));
         let name = self.write(&unfinished, envelope, state).and_then(|()| self.rename(&unfinished, names));
@@ -246,7 +256,7 @@ impl BackupFolder {
                 .ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
         });
         let bytes = sound.inspect_err(|_| _ = fs::remove_file(&path))?;
-        Ok((BackupFile { is_past: true, at: time_of(&self.region, &name).unwrap_or(at), name }, bytes))
+        Ok((BackupFile { is_past: true, at: time_of(self.prefix, &self.region, &name).unwrap_or(at), name }, bytes))
     }
 
     /// Gives a file the first of `names` that is free, since another cluster may be taking a backup too.
@@ -313,8 +323,8 @@ impl BackupFolder {
 }
 
 /// Parses the timestamp from the file name of a region's backup. Returns `None` for other files.
-fn time_of(region: &str, name: &str) -> Option<WallTime> {
-    let rest = name.strip_prefix("holdfast-")?.strip_prefix(region)?.strip_prefix('-')?;
+fn time_of(prefix: &str, region: &str, name: &str) -> Option<WallTime> {
+    let rest = name.strip_prefix(prefix)?.strip_prefix('-')?.strip_prefix(region)?.strip_prefix('-')?;
     let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
     let index = rest.strip_prefix('-')?.strip_suffix(".snap")?;
     let is_index = !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit());

@@ -131,6 +131,8 @@ pub(crate) enum InboxMessage {
     Node(NodeInput),
     /// A backup request has finished.
     BackedUp(Box<BackupReport>),
+    /// The state before the restore with this ID has been saved in this file, or could not be.
+    SavedBeforeRestore { id: u64, result: Result<String, String> },
     /// An attempt to renew the certificate has ended.
     Renewed(RenewalResult),
     /// The files of the HTTPS certificate from a public CA were read.

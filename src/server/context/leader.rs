@@ -93,7 +93,7 @@ impl Leader {
             begins: known.is_self && known.ready && !self.known.ready,
         };
         if news.begins {
-            (self.has_keys, self.initial_token) = (false, InitialToken::Unchecked);
+            self.prepare_to_serve();
         }
         if news.is_another {
             self.since = Some(wall);
@@ -103,6 +103,11 @@ impl Leader {
         }
         self.known = known;
         news
+    }
+
+    /// Keeps this leader from serving until its keys and the initial token have been checked.
+    pub(in crate::server) fn prepare_to_serve(&mut self) {
+        (self.has_keys, self.initial_token) = (false, InitialToken::Unchecked);
     }
 
     /// Notes that the keys are loaded. Returns whether this leadership was waiting for them.

@@ -347,7 +347,7 @@ impl Server {
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
             Some(OwnProposal::InitialToken) => self.on_initial_token(now, &resolution),
             Some(OwnProposal::NewKey) => self.keys.on_settled(resolution),
-            Some(OwnProposal::Restore(id)) => self.restores.on_settled(id, resolution),
+            Some(OwnProposal::Restore(id)) => self.restores.on_settled(id, resolution, &self.current_state.load()),
             Some(OwnProposal::ServerWritten) => self.peers.on_server_written(),
             Some(OwnProposal::Member) => self.peers.on_change_resolved(context!(self, now), id, resolution),
             Some(OwnProposal::OwnSession(key)) => {

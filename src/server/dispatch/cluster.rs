@@ -245,6 +245,16 @@ impl Server {
         self.leader.initial_token == InitialToken::Proposed
     }
 
+    /// Creates the token of `acl.initial_token_file` again if a restore has removed it. Calls wait for it meanwhile, as at
+    /// the start of a term.
+    pub(super) fn renew_initial_token(&mut self, now: Instant) {
+        let (state, ctx) = (self.current_state.load_full(), self.own_ctx());
+        if acl::initial_token(&self.settings.initial_token.0, &state, &ctx).is_some() {
+            self.leader.prepare_to_serve();
+            self.begin_to_serve(now);
+        }
+    }
+
     pub(super) fn on_initial_token(&mut self, now: Instant, resolution: &Resolution) {
         if let Resolution::Rejected(why) = resolution {
             self.outputs.log(Level::Error, format!("the initial management token was not created: error={why:?}"));

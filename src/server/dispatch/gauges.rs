@@ -57,6 +57,7 @@ impl Server {
         self.quotas.check_namespaces(context!(self, now));
         self.status.note_certificates(&stats.certificates);
         self.health.observations.on_process(now, stats);
+        self.restores.check_backup(now);
         if let Some(enrolled) = &mut self.enrolled {
             enrolled.scan_enrolments(context!(self, now));
         }

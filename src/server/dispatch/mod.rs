@@ -110,6 +110,7 @@ impl Server {
             Input::Ran { job, outcome } => self.on_job_done(now, job, outcome),
             Input::Notices(notices) => self.on_notices(now, notices),
             Input::AuditSynced { ticket, is_durable } => self.on_audit_synced(now, ticket, is_durable),
+            Input::SavedBeforeRestore { id, result } => self.on_saved_before_restore(id, result),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
             Input::Keys { signer, cipher } => self.on_keys(signer, cipher),
             Input::NoKey { error } => self.keys.on_no_key(&error),

@@ -14,7 +14,8 @@ use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
-use crate::server::io::Work;
+use crate::server::io::{Output, Work};
+use crate::server::tasks::restore::backup::{self, RestoreBackup};
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
 use crate::wire::entry::{Command, CommandTag};
@@ -41,9 +42,9 @@ impl Server {
         }
         let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
-        let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreKeepingAcls as u64).err();
+        let has_command = self.peers.check_all_support(&state, CommandTag::RestoreScoped as u64).is_ok();
         let (wall, cipher) = (self.ctx.wall, cipher.as_deref());
-        let target = Target { state: &state, wall, clocks_disagree, cipher, leader: &name, lacks_command };
+        let target = Target { state: &state, wall, clocks_disagree, cipher, leader: &name, has_command };
         self.restores.on_unpacked(id, run, result, &target);
     }
 
@@ -68,6 +69,7 @@ impl Server {
             RestoreAction::ReadKeys { id, carried, needed } => {
                 self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, carried, needed))
             }
+            RestoreAction::BackUp { id } => self.back_up_before_restore(now, id),
             RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
             RestoreAction::Ended(caller, result) => {
                 self.on_restored(now, &result);
@@ -79,9 +81,23 @@ impl Server {
         }
     }
 
+    fn back_up_before_restore(&mut self, now: Instant, id: u64) {
+        let (state, meta) = snapshot::contents(&self.current_state.load_full(), &self.own_ctx(), false);
+        self.restores.limit_backup(now + backup::time_limit(&state));
+        let (state, history_bytes, at) = (Arc::new(state), snapshot::saved_history_bytes(&self.ctx), self.ctx.wall);
+        self.outputs.output(Output::SaveBeforeRestore(Box::new(RestoreBackup { id, state, history_bytes, meta, at })));
+    }
+
+    pub(super) fn on_saved_before_restore(&mut self, id: u64, result: Result<String, String>) {
+        if let Ok(file) = &result {
+            self.outputs.log(Level::Info, format!("state saved before a restore: file={file}"));
+        }
+        self.restores.on_backup(id, result);
+    }
+
     fn on_restored(&mut self, now: Instant, result: &RestoreResult<Restored>) {
         match result {
-            Ok(Restored { index, warnings }) => {
+            Ok(Restored { index, warnings, .. }) => {
                 self.outputs.metrics.count(Id::SnapshotRestored);
                 let nodes = self.current_state.load().node_count();
                 self.outputs.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
@@ -93,6 +109,7 @@ impl Server {
                 self.tasks.liveness.clock.on_restore(now, self.current_state.load().agents().len());
                 if self.ctx.is_leader {
                     self.begin_to_lead(now);
+                    self.renew_initial_token(now);
                 }
             }
             Err((_, text)) => {
@@ -105,7 +122,7 @@ impl Server {
     /// Sends the result of a restore on the stream that delivered the archive.
     fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Restored>) {
         let message = match result {
-            Ok(Restored { index, warnings }) => snapshot::restored(&self.own_ctx(), index.0, warnings),
+            Ok(Restored { index, warnings, backup }) => snapshot::restored(&self.own_ctx(), index.0, warnings, backup),
             Err((code, text)) => stream_error::response(code, &text),
         };
         self.with_streams(now, |streams, cx| streams.send_last(cx, caller, message.into()));

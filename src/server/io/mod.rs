@@ -43,6 +43,7 @@ pub(crate) use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Registration
 pub(crate) use crate::base::secret::Token;
 
 use super::tasks::backups::{BackupReport, BackupRequest};
+use super::tasks::restore::backup::RestoreBackup;
 
 /// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -189,6 +190,13 @@ pub enum Input<'a> {
     },
     /// The result of [`Output::Backup`].
     BackedUp(BackupReport),
+    /// The result of [`Output::SaveBeforeRestore`].
+    SavedBeforeRestore {
+        /// The ID from the request.
+        id: u64,
+        /// The path of the file, or an error that names it.
+        result: Result<String, String>,
+    },
     /// The result of an [`Output::Node`].
     Node(NodeInput),
     /// A job has run.
@@ -488,6 +496,8 @@ pub enum Output {
     },
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
     Backup(BackupRequest),
+    /// Saves the state that a restore will replace. Answered with [`Input::SavedBeforeRestore`].
+    SaveBeforeRestore(Box<RestoreBackup>),
     /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].
     Reload,
     /// Reads only the agent's services and default tokens again. Answered with [`Input::ServicesReloaded`].

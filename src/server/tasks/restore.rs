@@ -1,38 +1,40 @@
-//! Restores a snapshot: receives the archive, unpacks and validates all of it, and only then replicates it through the
-//! log (R1.95).
+//! Restores a snapshot: receives the archive, unpacks and validates all of it, saves the present state, and only then
+//! replicates the snapshot through the log (R1.95).
 //!
 //! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
 //! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
+pub(crate) mod backup;
 pub(in crate::server) mod free_space;
 pub(in crate::server) mod plan;
+mod upload;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 
 use self::free_space::FreeSpace;
 use self::plan::{Plan, Target};
+pub(in crate::server) use self::upload::{UPLOAD_IDLE, Upload};
 use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::Index;
 use crate::base::slab::Key;
+use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::keyring::SigningKey;
 use crate::state::snapshot::summary::{Summary, first_pass};
 use crate::state::{ApplyResult, State, snapshot};
 use crate::wire::archive::{MAX_ARCHIVE_BYTES, Meta};
-use crate::wire::body::operator::SnapshotRestoreRequest;
+use crate::wire::body::operator::{SnapshotBeforeRestore, SnapshotRestoreRequest};
 use crate::wire::class::NO_LEADER;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
-use crate::wire::msgpack::{Bytes, Messages, Msg};
+use crate::wire::msgpack::Bytes;
 use crate::wire::raft::KeyFile;
-use crate::wire::streaming::StreamErrWrapper;
 
 /// Least and most bytes of the state per log entry, and the number of entries that is aimed at between them. Each thread
 /// that handles the entries in flight keeps a buffer of their size, which must be small beside the state.
@@ -44,10 +46,6 @@ const IN_FLIGHT: usize = 4;
 /// Size up to which the rest of the state is moved to free the part that is in the log, in bytes. It is moved on the
 /// event loop.
 const MOVED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Time without data after which an upload is aborted.
-pub(in crate::server) const UPLOAD_IDLE: Duration = Duration::from_secs(60);
-/// Error text that marks the last frame of an upload.
-const LAST_FRAME: &str = "EOF";
 const LOST: &str = "leadership lost while restoring the snapshot: nothing was changed";
 const UNKNOWN: &str =
     "outcome unknown: leadership lost while restoring the snapshot: whether it was restored is not known";
@@ -61,6 +59,7 @@ pub(in crate::server) struct Restored {
     pub(in crate::server) index: Index,
     /// The harm that it may have done, for the log and the caller.
     pub(in crate::server) warnings: Vec<String>,
+    pub(in crate::server) backup: Option<SnapshotBeforeRestore>,
 }
 
 /// The caller's choices.
@@ -70,12 +69,14 @@ pub(in crate::server) struct Options {
     force: bool,
     /// Whether the cluster's own snapshot also brings back policies, roles, tokens and history.
     all: bool,
+    /// Whether the present state is not saved first.
+    no_backup: bool,
     recovery_key: Option<RecoveryKey>,
 }
 
 impl From<SnapshotRestoreRequest> for Options {
-    fn from(SnapshotRestoreRequest { force, all, recovery_key, .. }: SnapshotRestoreRequest) -> Options {
-        Options { force, all, recovery_key: RecoveryKey::find_all(&recovery_key).next() }
+    fn from(SnapshotRestoreRequest { force, all, no_backup, recovery_key, .. }: SnapshotRestoreRequest) -> Options {
+        Options { force, all, no_backup, recovery_key: RecoveryKey::find_all(&recovery_key).next() }
     }
 }
 
@@ -94,6 +95,8 @@ enum Phase {
     Unpacking(u64, u64),
     /// The snapshot's keys are being looked for on the disk.
     ReadingKeys(Writing),
+    /// The present state is being saved, at most until this time.
+    BackingUp(Writing, Instant),
     /// The state is being written to the log.
     Writing(Writing),
 }
@@ -106,6 +109,7 @@ struct Writing {
     sha256: [u8; 32],
     memory_bytes: u64,
     plan: Plan,
+    backup: Option<SnapshotBeforeRestore>,
     begun: bool,
     /// Bytes of `state` that have been proposed.
     offset: usize,
@@ -215,6 +219,8 @@ pub(in crate::server) enum RestoreAction {
     Unpack { run: u64, archive: Arc<Vec<u8>> },
     /// Store the `carried` keys. Then read the files of the `needed` ones, and report them to [`Restores::on_key_files`].
     ReadKeys { id: u64, carried: Vec<(String, KeyFile)>, needed: Vec<String> },
+    /// Save the present state, and report the result to [`Restores::on_backup`].
+    BackUp { id: u64 },
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
@@ -266,7 +272,9 @@ impl Restores {
     /// Returns the memory that the restore under way is known to need, in bytes.
     pub(in crate::server) fn needed_bytes(&self) -> u64 {
         match self.current.as_ref().map(|restore| &restore.phase) {
-            Some(Phase::ReadingKeys(writing) | Phase::Writing(writing)) => writing.memory_bytes,
+            Some(Phase::ReadingKeys(writing) | Phase::BackingUp(writing, _) | Phase::Writing(writing)) => {
+                writing.memory_bytes
+            }
             Some(Phase::Unpacking(_, archive_bytes)) => 2 * archive_bytes,
             Some(Phase::Receiving(..)) | None => 0,
         }
@@ -274,31 +282,6 @@ impl Restores {
 
     fn of(&mut self, caller: Key) -> Option<&mut Restore> {
         self.current.as_mut().filter(|restore| restore.caller == Some(caller))
-    }
-
-    /// Appends bytes to the archive, or aborts the upload if it grows too large.
-    fn take(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
-        let Some(Restore { phase: Phase::Receiving(held, free_space), .. }) = self.of(caller) else { return };
-        if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
-            let text = format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes");
-            return self.give_up(caller, upload, 413, &text);
-        }
-        if let Err(why) = free_space.append(held, bytes) {
-            self.give_up(caller, upload, 413, &format!("{RESTORE_FAILED}{why}"));
-        }
-    }
-
-    /// Ends the upload and asks for the archive to be unpacked.
-    fn take_end(&mut self, caller: Key, upload: &mut Upload) {
-        upload.ended = true;
-        upload.frames.clear();
-        let run = self.run + 1;
-        let Some(restore) = self.of(caller) else { return };
-        let Phase::Receiving(bytes, _) = &mut restore.phase else { return };
-        let archive = Arc::new(std::mem::take(bytes));
-        restore.phase = Phase::Unpacking(run, archive.len() as u64);
-        self.run = run;
-        self.actions.push_back(RestoreAction::Unpack { run, archive });
     }
 
     /// Detaches a caller that is gone or has given up. A completely uploaded archive is still restored.
@@ -325,26 +308,24 @@ impl Restores {
     ) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its, _) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
-        let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
-            let plan = Plan::new(&unpacked, target, &restore.options)
-                .map_err(|why| (409, format!("{RESTORE_FAILED}{why}")))?;
-            let Unpacked { state, sha256, memory_bytes, .. } = Arc::unwrap_or_clone(unpacked);
-            Ok(Writing {
-                id,
-                state,
-                freed_bytes: 0,
-                sha256,
-                memory_bytes,
-                plan,
-                begun: false,
-                offset: 0,
-                in_flight: 0,
-                ending: false,
-            })
-        });
-        let mut writing = match planned {
-            Ok(writing) => writing,
-            Err(error) => return self.end(Err(error)),
+        let unpacked = match result {
+            Ok(unpacked) => unpacked,
+            Err(text) => return self.end(Err((500, text))),
+        };
+        let plan = Plan::new(&unpacked, target, &restore.options);
+        let Unpacked { state, sha256, memory_bytes, .. } = Arc::unwrap_or_clone(unpacked);
+        let mut writing = Writing {
+            id,
+            state,
+            freed_bytes: 0,
+            sha256,
+            memory_bytes,
+            plan,
+            backup: None,
+            begun: false,
+            offset: 0,
+            in_flight: 0,
+            ending: false,
         };
         let (carried, needed) = (std::mem::take(&mut writing.plan.carried), writing.plan.keys_to_read());
         restore.phase = Phase::ReadingKeys(writing);
@@ -354,19 +335,56 @@ impl Restores {
         self.actions.push_back(RestoreAction::ReadKeys { id, carried, needed });
     }
 
-    /// Starts writing the state to the log, or fails the restore if keys are missing.
+    /// Goes on to the backup or the log, or fails the restore if keys are missing.
     pub(in crate::server) fn on_key_files(&mut self, id: u64, files: &[(String, KeyFile)]) {
         let is_its = |restore: &mut Restore| matches!(&restore.phase, Phase::ReadingKeys(its) if its.id == id);
         let Some(Restore { caller, options, phase: Phase::ReadingKeys(mut writing) }) = self.current.take_if(is_its)
         else {
             return;
         };
-        let checked = writing.plan.check_keys(files, options.force);
-        self.current = Some(Restore { caller, options, phase: Phase::Writing(writing) });
+        let (checked, no_backup) = (writing.plan.check_keys(files, options.force), options.no_backup);
+        let never = Instant::from_nanos(u64::MAX);
+        let phase = if no_backup { Phase::Writing(writing) } else { Phase::BackingUp(writing, never) };
+        self.current = Some(Restore { caller, options, phase });
         match checked {
-            Ok(()) => self.write(),
+            Ok(()) if no_backup => self.write(),
+            Ok(()) => self.actions.push_back(RestoreAction::BackUp { id }),
             Err(why) => self.end(Err(refusal(why))),
         }
+    }
+
+    /// Sets the time by which the present state must be saved.
+    pub(in crate::server) fn limit_backup(&mut self, until: Instant) {
+        if let Some(Restore { phase: Phase::BackingUp(_, deadline), .. }) = &mut self.current {
+            *deadline = until;
+        }
+    }
+
+    /// Fails a restore whose backup takes too long. Called every few seconds.
+    pub(in crate::server) fn check_backup(&mut self, now: Instant) {
+        if let Some(Restore { phase: Phase::BackingUp(writing, deadline), .. }) = &self.current
+            && *deadline <= now
+        {
+            self.on_backup(writing.id, Err("writing to backup.dir takes too long".to_owned()));
+        }
+    }
+
+    /// Starts writing the state to the log once the present one is in this file, or fails the restore.
+    pub(in crate::server) fn on_backup(&mut self, id: u64, file: Result<String, String>) {
+        let is_its = |restore: &mut Restore| matches!(&restore.phase, Phase::BackingUp(its, _) if its.id == id);
+        let Some(Restore { caller, options, phase: Phase::BackingUp(mut writing, _) }) = self.current.take_if(is_its)
+        else {
+            return;
+        };
+        match file {
+            Ok(file) => writing.backup = Some(writing.plan.way_back(file)),
+            Err(why) => {
+                let refusal = backup::refusal(&writing.plan.leader, &why);
+                return self.actions.push_back(RestoreAction::Ended(caller, Err(refusal)));
+            }
+        }
+        self.current = Some(Restore { caller, options, phase: Phase::Writing(writing) });
+        self.write();
     }
 
     /// Returns the command that drops the chunks of a restore that nobody will finish, if `state` has any.
@@ -412,7 +430,7 @@ impl Restores {
     }
 
     /// Continues or ends the restore once one of its entries is resolved.
-    pub(in crate::server) fn on_settled(&mut self, id: u64, resolution: Resolution) {
+    pub(in crate::server) fn on_settled(&mut self, id: u64, resolution: Resolution, state: &State) {
         let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
         if writing.id != id {
             return;
@@ -424,11 +442,15 @@ impl Restores {
                 self.end(Err((500, format!("{RESTORE_FAILED}{why}"))));
             }
             Resolution::Applied { index, .. } if ending => {
-                let warnings = std::mem::take(&mut writing.plan.warnings);
-                self.end(Ok(Restored { index, warnings }));
+                let (warnings, backup) = (writing.plan.warnings(state), writing.backup.take());
+                self.end(Ok(Restored { index, warnings, backup }));
             }
             Resolution::Applied { .. } => self.write(),
-            Resolution::Unknown if ending => self.end(Err((500, UNKNOWN.to_owned()))),
+            Resolution::Unknown if ending => {
+                let saved =
+                    writing.backup.take().map(|it| format!("; {} has the earlier state in {}", it.server, it.file));
+                self.end(Err((500, format!("{UNKNOWN}{}", saved.unwrap_or_default()))));
+            }
             Resolution::NotLeader | Resolution::Unknown => self.end(Err((500, LOST.to_owned()))),
             Resolution::Rejected(text) => self.end(Err((500, format!("{RESTORE_FAILED}{text}")))),
         }
@@ -438,79 +460,5 @@ impl Restores {
         if let Some(restore) = self.current.take() {
             self.actions.push_back(RestoreAction::Ended(restore.caller, result));
         }
-    }
-
-    // Uploads: with frames, as they come by RPC, and without.
-
-    /// Consumes more bytes of an upload.
-    pub(in crate::server) fn on_bytes(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
-        if upload.ended {
-            return;
-        }
-        let Some(max_bytes) = upload.max_frame else { return self.take(caller, upload, bytes) };
-        upload.frames.push(bytes);
-        while !upload.ended {
-            let frame = match upload.next_frame(max_bytes) {
-                Ok(None) => return,
-                Ok(Some(frame)) => frame,
-                Err(text) => return self.give_up(caller, upload, 400, &text),
-            };
-            match frame.error {
-                Some(error) if error.message == LAST_FRAME => self.take_end(caller, upload),
-                Some(error) => self.give_up(caller, upload, 400, &error.message),
-                None => self.take(caller, upload, &frame.payload.unwrap_or_default().0),
-            }
-        }
-    }
-
-    /// Aborts an upload that has been idle for too long.
-    pub(in crate::server) fn on_silence(&mut self, caller: Key, upload: &mut Upload) {
-        if !upload.ended {
-            let text = format!("{RESTORE_FAILED}no data received for {UPLOAD_IDLE:?}");
-            self.give_up(caller, upload, 408, &text);
-        }
-    }
-
-    /// Handles the sender closing its half. This completes an unframed upload, and aborts an unfinished framed one.
-    pub(in crate::server) fn on_finished(&mut self, caller: Key, upload: &mut Upload) {
-        if upload.ended {
-            return;
-        }
-        if upload.max_frame.is_none() {
-            return self.take_end(caller, upload);
-        }
-        self.give_up(caller, upload, 400, &format!("{RESTORE_FAILED}unexpected EOF"));
-    }
-
-    /// Aborts an upload and reports the error to the caller. The state is unchanged.
-    fn give_up(&mut self, caller: Key, upload: &mut Upload, code: u16, text: &str) {
-        upload.ended = true;
-        upload.frames.clear();
-        self.abandon(caller);
-        self.actions.push_back(RestoreAction::Tell(caller, Err((code, text.to_owned()))));
-    }
-}
-
-/// The framing state of an upload.
-#[derive(Default)]
-pub(in crate::server) struct Upload {
-    /// Maximum frame size in bytes; `None` for an unframed upload.
-    max_frame: Option<usize>,
-    frames: Messages,
-    /// Whether the upload is complete or aborted, so that further bytes are ignored.
-    ended: bool,
-}
-
-impl Upload {
-    /// Creates an upload with frames of up to `max_frame` bytes, or an unframed one for `None`.
-    pub(in crate::server) fn new(max_frame: Option<usize>) -> Upload {
-        Upload { max_frame, ..Upload::default() }
-    }
-
-    /// Returns the next frame, once it is complete.
-    fn next_frame(&mut self, max_bytes: usize) -> Result<Option<StreamErrWrapper>, String> {
-        let wrong = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
-        let Some(frame) = self.frames.next(max_bytes).map_err(|error| wrong(&error))? else { return Ok(None) };
-        StreamErrWrapper::from_bytes(frame).map(Some).map_err(|error| wrong(&error))
     }
 }

@@ -432,9 +432,9 @@ fn a_reload_whose_files_cannot_be_read_ends_with_an_error() {
 }
 
 #[test]
-fn a_restore_that_would_revive_tokens_needs_the_option_while_a_member_may_lack_the_command() {
+fn a_restore_keeps_the_tokens_with_the_older_command_while_a_member_may_lack_the_newer() {
     let mut rig = Rig::new();
     let saved = rig.save();
-    let reply = rig.restore(&saved, 1000);
-    assert!(reply.error_code == 409 && reply.error_msg.contains("--all"), "{reply:?}");
+    assert_eq!(rig.restore(&saved, 1000).error_msg, "");
+    assert!(rig.proposed.iter().any(|command| matches!(command, Command::RestoreOwn { .. })));
 }

@@ -67,6 +67,22 @@ fn a_restore_needs_the_keys_of_its_variables() {
 }
 
 #[test]
+fn a_restore_whose_backup_hangs_fails_and_frees_its_place() {
+    let mut rig = leader();
+    let (archive, file) = (rig.save(), rig.backup_file.take());
+    let conn = rig.stream("Operator.SnapshotRestore", &write());
+    rig.say(conn, &[frame(&archive), last_frame("EOF")].concat());
+    for (seconds, has_failed) in [(59, false), (1, true)] {
+        rig.wait(std::time::Duration::from_secs(seconds));
+        rig.feed(Input::Process(Default::default()));
+        assert_eq!(String::from_utf8_lossy(&rig.received(conn)).contains("--no-backup"), has_failed);
+    }
+    assert!(!rig.proposed.iter().any(|command| matches!(command, Command::RestoreBegin(_))));
+    rig.backup_file = file;
+    assert_eq!(rig.restore(&archive, 1000).error_msg, "");
+}
+
+#[test]
 fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
     let mut rig = leader();
     assert!(force(&mut rig, &foreign_archive())[0].contains(FOREIGN_KEY));

@@ -119,6 +119,8 @@ pub(in crate::server) struct Rig {
     pub(super) deaf: Option<ConnId>,
     /// Time by which the timestamps of new entries are behind the server's clock.
     pub(super) log_lag: Duration,
+    /// The result of the backup before a restore; `None` for one that never ends.
+    pub(super) backup_file: Option<Result<String, String>>,
 }
 
 pub(in crate::server) fn settings() -> Settings {
@@ -177,6 +179,7 @@ impl Rig {
             held_jobs: None,
             deaf: None,
             log_lag: Duration::ZERO,
+            backup_file: Some(Ok("/backups/before-restore.snap".to_owned())),
         }
     }
 
@@ -224,6 +227,10 @@ impl Rig {
             Output::Cluster(ClusterOutput::ReadKeys(key_ids)) => {
                 let file = |id: String| self.keys.get(&id).map(|seed| (id, KeyFile(pkcs8(seed))));
                 return vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())];
+            }
+            Output::SaveBeforeRestore(backup) => {
+                let answer = |result| Input::SavedBeforeRestore { id: backup.id, result };
+                return self.backup_file.clone().map(answer).into_iter().collect();
             }
             Output::Cluster(ClusterOutput::Dial { ticket, .. }) => self.dials.push(ticket),
             Output::ForgetKey { key_id } => {

@@ -15,6 +15,7 @@ use crate::state::State;
 use crate::state::var::history::{Content, Past};
 use crate::wire::entry::Command;
 use crate::wire::entry::history::Versioned;
+use crate::wire::entry::restore::Scope;
 use crate::wire::entry::var::{EncryptedItems, VarOp, VarOpKind};
 
 /// Memory of a version beyond its texts and items, in bytes.
@@ -36,7 +37,7 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
         // The size to which the entry shrinks the history, and the state before it does so.
         let (mut trim, mut room) = (None, None);
         match (&step.restored, &step.command) {
-            (Some(_), Command::RestoreOwn { .. }) => {
+            (Some(_), Command::RestoreOwn { .. } | Command::RestoreScoped { scope: Scope::Data, .. }) => {
                 for (path, versions) in &mut model {
                     let [old, new] = [&before, &after].map(|state| encrypted_nonce(path, items_of(state, path)));
                     versions.extend((old != new).then_some((step.index, step.date, new)));

@@ -272,6 +272,10 @@ impl Process {
             }
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
+            Output::SaveBeforeRestore(backup) => {
+                let result = Ok("before-restore.snap".to_owned());
+                self.follow_ups.push_back(Input::SavedBeforeRestore { id: backup.id, result });
+            }
             Output::Node(output) => self.serve_agent(cx, output),
             Output::Datagram { bytes, .. } => self.on_dns_response(cx, &bytes),
             // A simulated process has no recursors.

@@ -34,7 +34,7 @@ impl Policy {
 }
 
 impl AclTables {
-    fn is_migrated(&self) -> bool {
+    pub(super) fn is_migrated(&self) -> bool {
         self.migration.index != Index(0)
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod consul;
 pub(crate) mod consul_tables;
 pub(super) mod hashes;
 mod keys;
+mod merge;
 pub(super) mod migration;
 mod one_time;
 mod permissions;

@@ -35,7 +35,7 @@ pub(in crate::state) struct AclTables {
     pub(super) policies: Table<Policy>,
     pub(super) roles: Table<AclRole>,
     /// Role IDs by name.
-    role_names: OrdMap<Arc<str>, Arc<str>>,
+    pub(super) role_names: OrdMap<Arc<str>, Arc<str>>,
     pub(super) bootstrap_index: Index,
     pub(in crate::state) one_time: OneTimeTokens,
     pub(super) consul: ConsulTables,
@@ -105,7 +105,7 @@ impl AclTables {
         }
     }
 
-    fn remove_token(&mut self, index: Index, accessor_id: &str) -> Option<Arc<Token>> {
+    pub(super) fn remove_token(&mut self, index: Index, accessor_id: &str) -> Option<Arc<Token>> {
         self.forget_token(accessor_id);
         self.one_time.remove(index, accessor_id);
         self.tokens.remove(index, accessor_id)
@@ -144,13 +144,7 @@ impl AclTables {
         for role in role_ids.filter_map(|id| current.roles.row(id)) {
             if self.roles.row(&role.id).is_none() {
                 policies.extend(role.policies.iter().flatten().map(|link| &link.name));
-                let mut role = AclRole::clone(role);
-                // The snapshot has an earlier role of this name. The ID fills the name up to its 128 bytes.
-                if self.role_names.contains_key(role.name.as_str()) {
-                    role.name = format!("{:.91}-{}", role.name, role.id);
-                    role.hash = hashes::of_role(&role);
-                }
-                self.put_role(index, role);
+                self.add_role(index, role);
             }
         }
         for policy in policies.into_iter().filter_map(|name| current.policies.row(name)) {
@@ -178,6 +172,11 @@ impl AclTables {
         if let Some(role) = self.roles.row(id) {
             self.role_names.remove(role.name.as_str());
         }
+    }
+
+    pub(super) fn remove_role(&mut self, index: Index, id: &str) -> Option<Arc<AclRole>> {
+        self.forget_role(id);
+        self.roles.remove(index, id)
     }
 
     pub(in crate::state) fn bootstrap(&mut self, at: EntryPosition, token: &AclToken, reset_index: u64) -> Applied {
@@ -297,8 +296,7 @@ impl AclTables {
     pub(in crate::state) fn delete_roles(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
         let mut any = false;
         for id in ids {
-            self.forget_role(id);
-            any |= self.roles.remove(at.index, id).is_some();
+            any |= self.remove_role(at.index, id).is_some();
         }
         if any { changed(Vec::new()) } else { Applied::default() }
     }

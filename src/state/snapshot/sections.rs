@@ -78,6 +78,7 @@ sections! {
     acl::consul_tables::auth::SECTION,
     var::history::losses::SECTION,
     acl::migration::SECTION,
+    restore::rebuilds::SECTION => rebuilds,
 }
 
 // Checks the list at compile time.

@@ -11,6 +11,7 @@ mod offsets;
 mod operators;
 mod pools_and_once;
 mod random;
+mod rebuilds;
 mod restores;
 mod sections;
 mod services;

@@ -196,6 +196,8 @@ wire_structs! {
             all: bool = "All",
             /// The recovery key that opens the snapshot's keys, unless it is the cluster's present one.
             recovery_key: String = "RecoveryKey",
+            /// Whether to restore without saving the present state first.
+            no_backup: bool = "NoBackup",
         }
     }
     /// Reply of Operator.SnapshotRestore.
@@ -203,6 +205,19 @@ wire_structs! {
         /// The harm that a successful restore may have done. An extension: `None` from a leader that does not check.
         warnings: Option<Vec<String>> = "Warnings",
         ..result: SnapshotSaveResponse,
+        + {
+            /// The file in which the leader has saved the state from before the restore, if it has.
+            backup: Option<SnapshotBeforeRestore> = "Backup",
+        }
+    }
+    /// The snapshot that takes a restore back.
+    pub struct SnapshotBeforeRestore {
+        /// Name of the server that has the file.
+        server: String = "Server",
+        /// Absolute path of the file.
+        file: String = "File",
+        /// Whether its restore needs `All`, because policies, roles, tokens or history have been replaced.
+        needs_all: bool = "NeedsAll",
     }
     /// Arguments of Operator.RaftRemovePeerByID.
     pub struct RaftPeerByIdRequest {

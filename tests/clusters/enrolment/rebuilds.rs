@@ -176,11 +176,11 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let late = fleet.join("late", &unused);
     let restored = fleet.holdfast(&["operator", "snapshot", "restore", "--force", &snapshot]);
     assert_eq!(restored.status, Some(0), "{restored:?}");
+    assert!(!fleet.ok(&["node", "list"]).contains("gone"));
     assert!(Machine::new("again").holdfast(&fleet, &["join", &unused]).failed(1).contains("has been used"));
     late.register("late", 200);
     web.until_found("late");
     gone.log().until("enrolment_refused");
-    until("the revoked node to go again", || require(!fleet.ok(&["node", "list"]).contains("gone"), ()));
 
     let restore = ["init", "--restore", &snapshot, "--keyring", &key_ring];
     let mut rebuilt = Machine::new("hf2");

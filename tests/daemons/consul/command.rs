@@ -4,6 +4,7 @@ mod client;
 mod halves;
 mod leaving;
 mod membership;
+mod restores;
 mod tokens;
 
 use std::fs;

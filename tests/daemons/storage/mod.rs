@@ -6,6 +6,7 @@ mod formats;
 mod kills;
 mod memory_filling;
 mod recovery;
+mod restores;
 pub mod small_log;
 mod sync_order;
 mod torn_log;

@@ -37,7 +37,7 @@ use holdfast::internal::wire::entry::key::{RecoveryRecord, RootKey};
 use holdfast::internal::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::internal::wire::entry::liveness::{Contact, LivenessUpdate};
 use holdfast::internal::wire::entry::object::ObjectWrite;
-use holdfast::internal::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use holdfast::internal::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd, Scope};
 use holdfast::internal::wire::entry::secret::{SecretCopy, WithSecrets};
 use holdfast::internal::wire::entry::server::ServerRecord;
 use holdfast::internal::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
@@ -188,6 +188,7 @@ pub fn entries() -> Vec<Entry> {
     catalog_batches(&mut log);
     fair_histories(&mut log);
     migrated_policies(&mut log);
+    rebuilds(&mut log);
     log.entries
 }
 
@@ -1275,6 +1276,25 @@ fn own_restore(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 102, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 102, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreOwn { end, min_index: 0 });
+}
+
+/// Restores a snapshot of another cluster, and then a later one, which brings one of its two policies.
+fn rebuilds(log: &mut Log) {
+    let policy = |name: &str| Command::AclUpsertPolicies {
+        policies: vec![decoded(AclPolicy { name: name.into(), ..Default::default() })],
+    };
+    let mut lost = Log { state: log.state.clone(), entries: log.entries.clone(), ..*log };
+    for (name, scope) in [("deleted", Scope::All), ("later", Scope::DataAndLaterAcls)] {
+        lost.push(policy(name));
+        let saved = snapshot_bytes(&lost.state);
+        let end = RestoreEnd { id: 1, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+        log.push(Command::RestoreBegin(RestoreBegin { id: 1, total_bytes: saved.len() as u64 }));
+        log.push(Command::RestoreChunk(RestoreChunk { id: 1, offset: 0, bytes: Bytes(saved) }));
+        log.push(Command::RestoreScoped { end, min_index: 0, scope, cluster: "lost".into() });
+        if scope == Scope::All {
+            log.push(Command::AclDeletePolicies { names: names(&["deleted"]) });
+        }
+    }
 }
 
 /// Restores an empty state, which leaves the ACLs.

@@ -177,7 +177,8 @@ fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
                 .map_err(|UnknownMethod(text)| refusal(500, &text))?;
             let flag = |name| ask.query.bool(name).map_err(|why| refusal(400, &format!("invalid {name} value: {why}")));
             let (force, all) = (flag("force")?.unwrap_or(false), flag("all")?.unwrap_or(false));
-            let argument = SnapshotRestoreRequest { force, all, write: ask.write(), ..Default::default() };
+            let no_backup = flag("no_backup")?.unwrap_or(false);
+            let argument = SnapshotRestoreRequest { force, all, no_backup, write: ask.write(), ..Default::default() };
             Ok(Plan::Upload { method, argument: argument.to_bytes() })
         }
         _ => Err(refusal(405, INVALID_METHOD)),

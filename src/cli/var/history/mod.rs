@@ -3,7 +3,7 @@
 mod erase;
 pub(in crate::cli) mod remarks;
 pub(super) mod undo;
-mod words;
+pub(in crate::cli) mod words;
 
 use std::io::Write;
 

@@ -6,7 +6,7 @@ use crate::edge::sys::clock;
 use crate::wire::body::var::history::{CHANGED, DELETED, VariableVersion};
 
 /// Returns the age of a time in nanoseconds since the Unix epoch, as in "2 min ago".
-pub(super) fn ago(unix_nanos: i64) -> String {
+pub(in crate::cli) fn ago(unix_nanos: i64) -> String {
     if unix_nanos == 0 {
         return "-".to_owned();
     }

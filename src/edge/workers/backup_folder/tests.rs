@@ -23,6 +23,7 @@ impl Rig {
     fn new() -> Rig {
         let folder = tempfile::tempdir().unwrap();
         let backups = BackupFolder {
+            prefix: "holdfast",
             path: folder.path().join("backups"),
             region: "west".to_owned(),
             floor_bytes: 0,

@@ -1,6 +1,6 @@
 //! Decides whether a snapshot can be restored without harm, what it brings back, and at which index the cluster continues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::auth::identity::Signer;
@@ -11,9 +11,10 @@ use crate::base::time::WallTime;
 use crate::state::State;
 use crate::state::first_index::{first_index, is_postdated};
 use crate::state::keyring::SigningKey;
-use crate::state::restore::Scope;
+use crate::wire::archive::Meta;
+use crate::wire::body::operator::SnapshotBeforeRestore;
 use crate::wire::entry::Command;
-use crate::wire::entry::restore::RestoreEnd;
+use crate::wire::entry::restore::{RestoreEnd, Scope};
 use crate::wire::raft::KeyFile;
 
 use super::{Options, Unpacked};
@@ -22,6 +23,10 @@ use super::{Options, Unpacked};
 const NAMED_MAX: usize = 100;
 const ALL: &str = "--all, or ?all=true over HTTP,";
 const BRINGS_ALL: &str = "also brings back the snapshot's policies, roles, tokens and history";
+const REPLACES_ACLS: &str =
+    "the snapshot is of another cluster, so it has replaced all policies, roles, tokens and history";
+const MERGES_ACLS: &str = "the snapshot is newer than the one from which this cluster was rebuilt, so it has brought its \
+                           policies, roles and tokens, except those that have been changed or deleted since the rebuild";
 
 /// The cluster into which a snapshot is restored.
 pub(in crate::server) struct Target<'a> {
@@ -32,8 +37,18 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
-    /// The reason why not all members can apply [`Command::RestoreKeepingAcls`], if there is one.
-    pub(in crate::server) lacks_command: Option<String>,
+    /// Whether all members can apply [`Command::RestoreScoped`].
+    pub(in crate::server) has_command: bool,
+}
+
+/// The relation of a snapshot to the cluster that restores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// The snapshot is of this cluster's past, which includes the past of a cluster from which it was rebuilt.
+    Own,
+    /// The cluster was rebuilt from an earlier snapshot of the same cluster.
+    Later,
+    Foreign,
 }
 
 /// The checks that remain for a restore, and its last command.
@@ -41,7 +56,7 @@ pub(super) struct Plan {
     /// The least index to continue at.
     min_index: u64,
     /// The harm that the restore may do.
-    pub(super) warnings: Vec<String>,
+    warnings: Vec<String>,
     /// The snapshot's keys that are not in use in this cluster.
     foreign_keys: Vec<Arc<SigningKey>>,
     /// The keys that the snapshot carries and the leader has not loaded.
@@ -49,19 +64,26 @@ pub(super) struct Plan {
     /// The reason why the keys that the snapshot carries cannot be opened, if there is one.
     locked: Option<String>,
     scope: Scope,
-    leader: String,
+    /// The `cluster` of [`Command::RestoreScoped`], or `None` if a member lacks that command.
+    cluster: Option<String>,
+    /// The names of the snapshot's tokens by accessor, unless they all come back.
+    tokens: BTreeMap<String, String>,
+    pub(super) leader: String,
 }
 
 impl Plan {
     /// Plans a restore.
-    ///
-    /// # Errors
-    /// The restore would bring back tokens although the caller has not asked for that, or reopen the ACL bootstrap.
-    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Plan, String> {
+    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Plan {
         let Target { state, wall, cipher, .. } = *target;
         let reopens_bootstrap = !snapshot.has_acls && state.acl_bootstrap_index().0 > 0;
-        let only_data = !options.all && is_own(snapshot, state);
-        let scope = scope(only_data, reopens_bootstrap, target.lacks_command.as_deref())?;
+        let origin = origin(&snapshot.meta, &snapshot.listed_keys, state);
+        let scope = match origin {
+            Origin::Later if !options.all && !reopens_bootstrap && target.has_command => Scope::DataAndLaterAcls,
+            Origin::Own | Origin::Later if !options.all => Scope::Data,
+            _ if reopens_bootstrap => Scope::DataAndHistory,
+            _ => Scope::All,
+        };
+        let cluster = if origin == Origin::Own || scope == Scope::Data { "" } else { &snapshot.meta.cluster };
         let present = state.recovery().zip(cipher).and_then(|(record, cipher)| RecoveryKey::open(record, cipher).ok());
         let candidates = options.recovery_key.iter().chain(&present);
         let opened = snapshot.meta.keyring.as_ref().map_or(Ok(Vec::new()), |it| carried_keys::unpack(it, candidates));
@@ -82,25 +104,22 @@ impl Plan {
             false => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
         };
         let of_access = match scope {
-            Scope::Data | Scope::DataAndHistory => left_out(snapshot, state),
+            Scope::Data | Scope::DataAndHistory => None,
+            Scope::DataAndLaterAcls => snapshot.has_acls.then(|| MERGES_ACLS.to_owned()),
             // A new cluster has only the token that restores.
-            Scope::All => (!options.all && state.tokens_from("").nth(1).is_some()).then(|| {
-                format!(
-                    "the snapshot is of another cluster, so it has replaced all policies, roles, tokens and history. To \
-                     undo that, restore a snapshot of this cluster with {}",
-                    ALL.trim_end_matches(',')
-                )
-            }),
+            Scope::All => (!options.all && state.tokens_from("").nth(1).is_some()).then(|| REPLACES_ACLS.to_owned()),
         };
-        Ok(Plan {
+        Plan {
             min_index: first_index(snapshot.meta.index, snapshot.date, wall),
             warnings: warning.into_iter().chain(of_access).collect(),
             foreign_keys: snapshot.keys.iter().filter(|key| !is_in_use(key)).cloned().collect(),
             locked: opened.as_ref().err().cloned(),
             carried: opened.into_iter().flatten().filter(is_wanted).map(|(id, file)| (id, KeyFile(file))).collect(),
             scope,
+            cluster: target.has_command.then(|| cluster.to_owned()),
+            tokens: if scope == Scope::All { BTreeMap::new() } else { snapshot.tokens.clone() },
             leader: target.leader.to_owned(),
-        })
+        }
     }
 
     /// Returns the IDs of the keys whose files [`Plan::check_keys`] needs.
@@ -143,49 +162,53 @@ impl Plan {
 
     /// Returns the command that ends the restore.
     pub(super) fn last_command(&self, end: RestoreEnd) -> Command {
-        let min_index = self.min_index;
-        match self.scope {
-            Scope::All => Command::RestoreFinish { end, min_index },
-            Scope::DataAndHistory => Command::RestoreKeepingAcls { end, min_index },
-            Scope::Data => Command::RestoreOwn { end, min_index },
+        let Plan { min_index, scope, .. } = *self;
+        match (self.cluster.clone(), scope) {
+            (Some(cluster), _) => Command::RestoreScoped { end, min_index, scope, cluster },
+            (None, Scope::All) => Command::RestoreFinish { end, min_index },
+            (None, Scope::DataAndHistory) => Command::RestoreKeepingAcls { end, min_index },
+            (None, Scope::Data | Scope::DataAndLaterAcls) => Command::RestoreOwn { end, min_index },
         }
+    }
+
+    /// Describes the `file` in which the leader has saved the state that this restore replaces.
+    pub(super) fn way_back(&self, file: String) -> SnapshotBeforeRestore {
+        SnapshotBeforeRestore { server: self.leader.clone(), file, needs_all: self.scope != Scope::Data }
+    }
+
+    /// Returns the harm that the restore, which has led to `state`, may have done.
+    pub(super) fn warnings(&self, state: &State) -> Vec<String> {
+        self.warnings.iter().cloned().chain(left_out(&self.tokens, state)).collect()
     }
 }
 
-/// Chooses what a restore brings back. Fails if a member lacks the command for that.
-fn scope(only_data: bool, reopens_bootstrap: bool, lacks_command: Option<&str>) -> Result<Scope, String> {
-    match lacks_command {
-        Some(why) if reopens_bootstrap => Err(format!(
-            "{why}. Until then, a snapshot without ACLs cannot be restored, because anybody could bootstrap the ACLs \
-             afterwards. Nothing was changed"
-        )),
-        Some(why) if only_data => {
-            Err(format!("{why}. Until then, a restore {BRINGS_ALL}. Nothing was changed; {ALL} accepts that"))
-        }
-        _ if only_data => Ok(Scope::Data),
-        _ if reopens_bootstrap => Ok(Scope::DataAndHistory),
-        _ => Ok(Scope::All),
+/// Judges a snapshot by its metadata and its keys.
+fn origin(meta: &Meta, keys: &[Arc<SigningKey>], state: &State) -> Origin {
+    let (cluster, index) = (&meta.cluster, meta.index);
+    let has_own_name = state.recovery().is_some_and(|own| !cluster.is_empty() && own.cluster == *cluster);
+    match state.rebuild_from(cluster) {
+        // `holdfast init` gives a rebuilt cluster the name of the lost one, whose indexes were all lower.
+        Some(it) if index > it.saved_index && (!has_own_name || index < it.first_index) => Origin::Later,
+        Some(_) => Origin::Own,
+        None if has_own_name || shares_key(keys, state) => Origin::Own,
+        None => Origin::Foreign,
     }
 }
 
-/// Returns whether a snapshot is of this cluster. Where either has no name, they must share a key. A key that was only
-/// copied into a new cluster has another date there.
-fn is_own(snapshot: &Unpacked, state: &State) -> bool {
-    if let Some(own) = state.recovery().filter(|_| !snapshot.meta.cluster.is_empty()) {
-        return own.cluster == snapshot.meta.cluster;
-    }
-    snapshot.listed_keys.iter().any(|key| {
+/// Returns whether a snapshot and this cluster have a common past, although no name or recorded rebuild says so. A key
+/// that was only copied into a new cluster has another date there.
+fn shares_key(keys: &[Arc<SigningKey>], state: &State) -> bool {
+    keys.iter().any(|key| {
         let is_same = |own: &Arc<SigningKey>| own.key_id == key.key_id && own.create_time == key.create_time;
         state.signing_keys().iter().any(is_same) || state.is_key_removed(&key.key_id)
     })
 }
 
 /// Words the warning that names the snapshot's tokens which the cluster no longer has.
-fn left_out(snapshot: &Unpacked, state: &State) -> Option<String> {
+fn left_out(tokens: &BTreeMap<String, String>, state: &State) -> Option<String> {
     // No restore brings back the token of an enrolment.
     let enrolled: BTreeSet<&String> = state.enrolments().map(|row| &row.accessor_id).collect();
-    let gone: Vec<_> =
-        snapshot.tokens.iter().filter(|(id, _)| state.token(id).is_none() && !enrolled.contains(id)).collect();
+    let gone: Vec<_> = tokens.iter().filter(|(id, _)| state.token(id).is_none() && !enrolled.contains(id)).collect();
     let mut names: Vec<_> = gone.iter().take(NAMED_MAX).map(|(id, name)| format!("{name:?} ({id})")).collect();
     names.extend((gone.len() > NAMED_MAX).then(|| format!("and {} more", gone.len() - NAMED_MAX)));
     let text = || {
@@ -205,16 +228,28 @@ fn doubt(why: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::id::{Index, Term};
+    use crate::wire::entry::Entry;
+    use crate::wire::entry::key::RecoveryRecord;
 
     #[test]
-    fn no_restore_reopens_the_bootstrap_while_a_member_is_old() {
-        let old = Some("hf3 is old");
-        for only_data in [false, true] {
-            let refusal = scope(only_data, true, old).err().unwrap();
-            assert!(refusal.contains("without ACLs cannot be restored") && !refusal.contains("--all"), "{refusal}");
+    fn only_the_lost_clusters_snapshots_after_the_restored_one_are_later() {
+        use Origin::{Foreign, Later, Own};
+        let apply = |state: &mut State, index, command| {
+            state.apply(Index(index), Term(1), &Entry { time_unix_nanos: 1, session: None, command });
+        };
+        // `holdfast init` keeps the name, and a container has a new one.
+        for (name, expected) in [("lost", [Own, Own, Later, Own, Foreign]), ("new", [Own, Own, Later, Later, Own])] {
+            let mut saved = State::new();
+            apply(&mut saved, 10, Command::Noop);
+            let mut state = State::rebuilt_from(saved, "lost", 1, 1000).unwrap();
+            let record = RecoveryRecord { cluster: name.to_owned(), ..RecoveryRecord::default() };
+            apply(&mut state, 2, Command::RecoveryKeySet { record, replaces: String::new() });
+            let snapshots = [("lost", 9), ("lost", 10), ("lost", 11), ("lost", 1001), ("new", 11)];
+            let origins = snapshots.map(|(cluster, index)| {
+                origin(&Meta { cluster: cluster.to_owned(), index, ..Meta::default() }, &[], &state)
+            });
+            assert_eq!(origins, expected, "{name}");
         }
-        assert!(scope(true, false, old).err().unwrap().contains("--all"));
-        assert!(matches!(scope(false, false, old), Ok(Scope::All)));
-        assert!(matches!(scope(false, true, None), Ok(Scope::DataAndHistory)));
     }
 }

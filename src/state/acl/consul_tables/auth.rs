@@ -73,7 +73,7 @@ impl AuthTables {
         self.methods.put(index, method.name.to_ascii_lowercase().into(), Arc::new(method));
     }
 
-    fn put_rule(&mut self, index: Index, rule: ConsulBindingRule) {
+    pub(super) fn put_rule(&mut self, index: Index, rule: ConsulBindingRule) {
         self.rules.put(index, rule.id.as_str().into(), Arc::new(rule));
     }
 }

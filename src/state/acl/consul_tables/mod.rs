@@ -8,6 +8,7 @@
 //! and its view is never handed out.
 
 pub(in crate::state) mod auth;
+mod merge;
 pub(in crate::state) mod rows;
 mod writes;
 

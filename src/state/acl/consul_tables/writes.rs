@@ -33,7 +33,7 @@ impl ConsulTables {
         self.policies.put(index, body.id.as_str().into(), Arc::new(PolicyRow { body, rules }));
     }
 
-    fn remove_policy(&mut self, index: Index, id: &str) {
+    pub(super) fn remove_policy(&mut self, index: Index, id: &str) {
         if let Some(old) = self.policies.remove(index, id) {
             self.policy_names.0.remove(&Names::key(&old.body.name, id));
         }
@@ -47,7 +47,7 @@ impl ConsulTables {
         self.roles.put(index, body.id.as_str().into(), Arc::new(RoleRow { body, identities }));
     }
 
-    fn remove_role(&mut self, index: Index, id: &str) {
+    pub(super) fn remove_role(&mut self, index: Index, id: &str) {
         if let Some(old) = self.roles.remove(index, id) {
             self.role_names.0.remove(&Names::key(&old.body.name, id));
         }
@@ -66,7 +66,7 @@ impl ConsulTables {
         self.tokens.put(index, accessor, Arc::new(row));
     }
 
-    fn remove_token(&mut self, index: Index, accessor_id: &str) {
+    pub(super) fn remove_token(&mut self, index: Index, accessor_id: &str) {
         if let Some(old) = self.tokens.remove(index, accessor_id) {
             self.auth.count(&old.body, false);
             self.secrets.remove(&old.body.secret_id, accessor_id);

@@ -377,6 +377,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// Event streams, in the order they were opened.
     pub(crate) subscriptions: Vec<Subscription>,
+    /// The API indexes of the snapshots for which an operator has asked to restore the tokens too.
+    pub(super) restores_of_all: Vec<u64>,
     /// Server processes, in the order they started.
     pub incarnations: Vec<ProcessRecord>,
     /// Leadership periods, in the order they began.

@@ -12,7 +12,8 @@ impl World {
     /// Adds a description of each violation to `left`.
     pub(super) fn check_logins(&mut self, left: &mut Vec<String>) {
         let cx = &self.cx;
-        if !cx.options.has_logins {
+        // A restore of everything brings back and removes tokens.
+        if !cx.options.has_logins || !cx.history.restores_of_all.is_empty() {
             return;
         }
         let state = cx.oracle.replay_to(cx.oracle.last());

@@ -222,6 +222,11 @@ impl Options {
         Options { restores: true, keepers: 2, lockers: 3, ..usual }
     }
 
+    /// Derives the options of a cluster with restores whose clients log in and out.
+    pub fn with_restores_and_logins(seed: u64) -> Options {
+        Options { restores: true, ..Options::with_logins(seed) }
+    }
+
     /// Derives the options of a world of any kind in which keys are rotated and removed, under its usual faults.
     pub fn with_rotations(seed: u64) -> Options {
         let usual = match seed % 5 {

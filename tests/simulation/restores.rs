@@ -6,7 +6,7 @@ use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const RESTORES: Worlds = Worlds {
     seeds: 12,
-    of: Options::with_restores,
+    of: |seed| if seed % 5 == 4 { Options::with_restores_and_logins(seed) } else { Options::with_restores(seed) },
     with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_restores(seed) },
 };
 
@@ -44,6 +44,13 @@ fn restores_succeed_on_both_engines_and_through_a_relay() {
 #[ignore = "needs an optimized build"]
 fn restore_that_drops_locks_and_keeps_indexes_is_caught() {
     RESTORES.catch(Mutant::PlainRestore);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn restore_that_revives_deleted_tokens_is_caught() {
+    let with_mutant = |seed, mutant| Options { fault: Some(mutant), ..Options::with_restores_and_logins(seed) };
+    Worlds { with_mutant, ..RESTORES }.catch_with(Mutant::RestoreRevoked, 40, &[&["has revived the token"]]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod locks;
 mod model;
 mod queries;
 mod restores;
+mod revocations;
 mod rules;
 mod services;
 mod sessions;
@@ -97,6 +98,7 @@ pub(crate) fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<Strin
     let replay = rules::Replay::of(&steps);
     vars::check(&case, &replay, &mut violations);
     history::check(oracle, &steps, &mut violations);
+    revocations::check(&case, oracle, &mut violations);
     locks::check(&case, &replay, &mut violations);
     stale::check(&case, &replay, &mut violations);
     sessions::check(&case, &replay, &mut violations);

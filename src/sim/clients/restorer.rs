@@ -5,10 +5,12 @@ use std::time::Duration;
 use crate::state::snapshot;
 use crate::wire::archive::{self, Meta};
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
+use crate::wire::body::query::WriteRequest;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck};
 
 use super::client::{Client, InFlight};
+use super::logins::ROOT;
 use crate::sim::context::SimContext;
 
 /// Most entries that a restore goes back.
@@ -23,9 +25,11 @@ fn upload(cx: &mut SimContext) -> Vec<u8> {
     let eof = StreamError { message: "EOF".to_owned(), code: None };
     let frames = pieces.iter().map(|piece| StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) });
     let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
-    let write = super::requests::write_request();
+    let auth_token = if cx.options.has_logins { ROOT } else { "" }.to_owned();
+    let write = WriteRequest { auth_token, ..super::requests::write_request() };
     // The snapshot may need a key that has been removed since.
-    let (force, all) = (cx.options.rotations, cx.rng.chance(1, 2));
+    let (force, all) = (cx.options.rotations, cx.rng.chance(1, if cx.options.has_logins { 4 } else { 2 }));
+    cx.history.restores_of_all.extend(all.then_some(state.api_index().0));
     let argument = SnapshotRestoreRequest { force, all, write, ..Default::default() }.to_bytes();
     argument.into_iter().chain(frames.flat_map(|frame| frame.to_bytes())).collect()
 }

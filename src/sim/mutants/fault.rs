@@ -122,6 +122,8 @@ pub enum Mutant {
     IgnoreLoss,
     /// A restore ends with the command that drops live locks and keeps the snapshot's indexes.
     PlainRestore,
+    /// A restore brings back the snapshot's tokens, although the operator has not asked for all.
+    RestoreRevoked,
     /// A leader ignores that its wall clock has been set.
     KeepCalendar,
     /// A leader whose lease is over answers parked queries at their deadlines all the same.

@@ -11,6 +11,7 @@ use crate::state::State;
 use crate::state::var::VarOutcome;
 use crate::state::watch::{Touched, WatchKey};
 use crate::wire::entry::Command;
+use crate::wire::entry::restore::Scope;
 use crate::wire::entry::var::{LockName, VarOp, VarOpKind};
 
 use super::fault::Mutant;
@@ -38,9 +39,11 @@ impl VarMutants {
         proposals: &mut Vec<Proposal>,
     ) {
         for Proposal { command, .. } in proposals.iter_mut() {
-            if let Command::RestoreFinish { end, .. } | Command::RestoreOwn { end, .. } = command
-                && cx.fault(Mutant::PlainRestore, 100)
-            {
+            let Command::RestoreScoped { end, scope, .. } = command else { continue };
+            if *scope == Scope::Data && cx.fault(Mutant::RestoreRevoked, 100) {
+                *scope = Scope::All;
+            }
+            if cx.fault(Mutant::PlainRestore, 100) {
                 *command = Command::RestoreEnd(end.clone());
             }
         }

@@ -224,6 +224,18 @@ fn pem_is_read_in_one_place() {
     }
 }
 
+#[test]
+fn commands_are_built_in_one_place() {
+    let (mut files, src) = (Vec::new(), root().join("src"));
+    sources(&src, &mut files);
+    for file in files {
+        let name = file.strip_prefix(&src).expect("below src").display().to_string();
+        let builds = code(&fs::read_to_string(&file).expect("a source file")).contains("Command::new(");
+        let may_build = name.contains("test") || name == "edge/sys/child.rs";
+        assert!(!builds || may_build, "{name}: use `edge::sys::child`, or the process inherits the Raft log");
+    }
+}
+
 /// Source code that compares a text with the operand that follows.
 const COMPARISONS: &[&str] = &[
     ".contains(",

@@ -1,9 +1,11 @@
 //! Runs a fault-injection shell command at intervals during the load.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use crate::edge::sys::child;
 
 /// Interval for polling whether the command has exited or the load has ended.
 const LOOK: Duration = Duration::from_millis(20);
@@ -30,7 +32,7 @@ pub(crate) fn run(command: &str, every: Duration, over: &AtomicBool) -> Faults {
         }
         due += every;
         faults.begun += 1;
-        let child = Command::new("/bin/sh")
+        let child = child::command("/bin/sh")
             .args(["-c", command])
             .env("HOLDFAST_FAULT", faults.begun.to_string())
             .stdin(Stdio::null())

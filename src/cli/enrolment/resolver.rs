@@ -5,7 +5,7 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use crate::base::service::recursion::{RecursionOptions, parse_recursor};
@@ -14,6 +14,7 @@ use crate::cli::args::JoinArgs;
 use crate::cli::{Failure, config_source, output};
 use crate::config::LISTENS_MAX;
 use crate::console::log_line;
+use crate::edge::sys::child;
 
 use super::machine::{Machine, Plan};
 use super::wait_within;
@@ -47,7 +48,7 @@ pub(super) fn check_option(args: &JoinArgs, machine: &Machine) -> Result<(), Fai
 
 /// Whether the machine's resolver is systemd-resolved, which gets a network link for the zone.
 fn uses_link() -> bool {
-    Command::new(SCRIPT).arg("needs-link").stdin(Stdio::null()).output().is_ok_and(|ended| ended.status.success())
+    child::command(SCRIPT).arg("needs-link").stdin(Stdio::null()).output().is_ok_and(|ended| ended.status.success())
 }
 
 /// Whether a configuration that `join` writes is to have a listener on the link. Before version 252.3, systemd-resolved
@@ -66,7 +67,7 @@ pub(super) fn add_link_listener(plan: &mut Plan) {
 /// Has the agent ask the machine's resolver for the targets of CNAME records, which dnsmasq does not follow. For an
 /// edited configuration, only says how.
 pub(super) fn add_recursor(machine: &Machine, plan: &mut Plan) {
-    let printed = Command::new(SCRIPT).arg("address").stdin(Stdio::null()).output().map(|ended| ended.stdout);
+    let printed = child::command(SCRIPT).arg("address").stdin(Stdio::null()).output().map(|ended| ended.stdout);
     // Without a resolver that the script knows, `set_up` reports the failure.
     let Some(address) = parse_recursor(String::from_utf8_lossy(&printed.unwrap_or_default()).trim()) else { return };
     if !machine.is_edited() {
@@ -167,7 +168,7 @@ impl Zone {
     /// Runs the script, whose jobs have the time limits of their units. Fails with its message.
     fn script(&self, verb: &str) -> Result<(), String> {
         let (ip, port) = (self.server.ip().to_string(), self.server.port().to_string());
-        let ended = Command::new(SCRIPT).args([verb, &self.domain, &ip, &port]).stdin(Stdio::null()).output();
+        let ended = child::command(SCRIPT).args([verb, &self.domain, &ip, &port]).stdin(Stdio::null()).output();
         let ended = ended.map_err(|error| format!("{SCRIPT}: {error}"))?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if ended.status.success() { Ok(()) } else { Err(output::clean(&said.trim().replace('\n', " "))) }

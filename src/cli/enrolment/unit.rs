@@ -3,9 +3,10 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::cli::Failure;
+use crate::edge::sys::child;
 
 /// A unit that systemd knows.
 #[derive(Clone, Copy)]
@@ -145,7 +146,7 @@ fn uses_packaged_files(text: &str, config_file: &Path) -> bool {
 /// Runs `systemctl`, whose jobs have the time limits of their units. Returns its output.
 fn systemctl(words: &[&str]) -> Result<String, Failure> {
     let failed = |why: &str| Failure::Other(format!("\"systemctl {}\" has failed: {}", words.join(" "), why.trim()));
-    let output = Command::new("systemctl").arg("--no-pager").args(words).stdin(Stdio::null()).output();
+    let output = child::command("systemctl").arg("--no-pager").args(words).stdin(Stdio::null()).output();
     let output = output.map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {
         return Err(failed(&String::from_utf8_lossy(&output.stderr)));

@@ -6,10 +6,11 @@
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::cli::enrolment::profile::withhold;
 use crate::cli::private_file::PrivateFile;
+use crate::edge::sys::child;
 
 /// The name of the file. Each link replaces the one before, whose token it cancels anyway.
 const REDIRECT_FILE: &str = ".holdfast-ui.html";
@@ -21,7 +22,7 @@ const REDIRECT_FILE: &str = ".holdfast-ui.html";
 pub(super) fn open(url: &str) -> Result<(), String> {
     let mut directories = ["XDG_RUNTIME_DIR", "HOME"].into_iter().filter_map(std::env::var_os).map(PathBuf::from);
     let argument = argument_for(url, directories.find(|path| path.is_absolute()).as_deref())?;
-    withhold(&mut Command::new("xdg-open"))
+    withhold(&mut child::command("xdg-open"))
         .arg(argument)
         // Ctrl-C must end `--serve`, and not a browser that it has started.
         .process_group(0)

@@ -4,7 +4,6 @@
 //! command: no error and no deletion ends it.
 
 use std::io;
-use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -18,6 +17,7 @@ use crate::cli::var::environment::{self, Environment};
 use crate::cli::var::path;
 use crate::cli::{Context, Exit, Failure};
 use crate::client::boot_now as now;
+use crate::edge::sys::child::callers_command;
 
 /// Time between a change and the restart. Changes within it, such as those of one transaction, cause one restart.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -45,7 +45,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     let environment = variables.environment()?;
     environment.warnings.iter().for_each(|warning| say(warning));
     if !args.watch {
-        let mut command = Command::new(program);
+        let mut command = callers_command(program);
         user.iter().for_each(|user| user.apply(&mut command));
         return Ok(guard::execute(command.args(arguments).envs(&environment.values), &mut io::stderr()));
     }

@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
 use crate::edge::net::listener::ListenSocket;
-use crate::edge::sys::systemd;
+use crate::edge::sys::{child, open_files, os, systemd};
 use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 
 /// Environment variable of the successor: the predecessor's PID, then a name and a descriptor for each socket.
@@ -94,10 +94,11 @@ fn run(program: &Path, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String> {
     for (listener, socket) in sockets {
         text.push_str(&format!(" {}={}", systemd::name_of(*listener), socket.as_raw_fd()));
     }
-    let mut command = Command::new(program);
+    let mut command = child::command(program);
+    os::pass_descriptors(&mut command, sockets.iter().map(|(_, socket)| socket.as_raw_fd()).collect());
     command.args(env::args_os().skip(1)).env(SOCKETS, text).stdin(Stdio::null()).stdout(OwnedFd::from(theirs));
     OF_THIS_PROCESS.iter().for_each(|name| _ = command.env_remove(name));
-    crate::edge::sys::open_files::restore_limit_for(&mut command);
+    open_files::restore_limit_for(&mut command);
     let mut child = command.spawn().map_err(wrong)?;
     // `command` holds the other end, which must be closed here for the successor's exit to be noticed.
     drop(command);
@@ -255,7 +256,7 @@ mod tests {
             ("exec sleep 20 >&-", "closed its standard output"),
         ] {
             let (mut ours, theirs) = UnixStream::pair().unwrap();
-            let mut child = Command::new("sh").args(["-c", script]).stdout(OwnedFd::from(theirs)).spawn().unwrap();
+            let mut child = child::command("sh").args(["-c", script]).stdout(OwnedFd::from(theirs)).spawn().unwrap();
             if script.starts_with("exit") {
                 child.wait().unwrap();
             }

@@ -209,9 +209,9 @@ impl Acceptor {
         if let PolledSocket::Udp(socket) = &self.socket { Some(socket) } else { None }
     }
 
-    /// Duplicates the socket's descriptor so that a child process inherits it.
+    /// Duplicates the socket's descriptor, for a successor.
     pub(in crate::edge) fn duplicate(&self) -> io::Result<OwnedFd> {
-        Ok(rustix::io::dup(self.descriptor())?)
+        self.descriptor().try_clone_to_owned()
     }
 
     /// Registers the socket with the poll.

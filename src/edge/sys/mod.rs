@@ -6,6 +6,7 @@ pub(crate) mod advice;
 pub(super) mod allocator;
 pub(crate) mod as_user;
 mod cgroup;
+pub(crate) mod child;
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;

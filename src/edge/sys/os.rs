@@ -1,11 +1,12 @@
 //! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, job
-//! control, the user and the limits of a command, and the controls of glibc's allocator.
+//! control, the user, the descriptors and the limits of a command, and the controls of glibc's allocator.
 
 #![allow(unsafe_code)]
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_long};
 use std::fs::File;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
@@ -13,6 +14,8 @@ use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use rustix::fs::{Mode, OFlags, RawDir, open};
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{DumpableBehavior, Gid, Pid, Resource, Rlimit, Signal, Uid, set_dumpable_behavior, setrlimit};
@@ -62,8 +65,6 @@ fn inherited(
     // it is for the length of the borrow; a number that is not open gives EBADF in the call below and nothing worse.
     let borrowed = unsafe { BorrowedFd::borrow_raw(number) };
     let owned = borrowed.try_clone_to_owned()?;
-    // Programs that this one starts are given their own.
-    rustix::io::fcntl_setfd(borrowed, rustix::io::FdFlags::CLOEXEC)?;
     if !is_wanted(sockopt::socket_domain(&owned)?)
         || sockopt::socket_type(&owned)? != kind
         || (kind == SocketType::STREAM && !sockopt::socket_acceptconn(&owned)?)
@@ -73,19 +74,54 @@ fn inherited(
     Ok(owned)
 }
 
-/// Keeps the descriptors from `first` on from the programs that this process starts.
-pub(crate) fn close_on_exec_from(first: RawFd) {
-    /// The end of the numbers that are tried if /proc is not mounted.
-    const UNLISTED_END: RawFd = 65_536;
-    let open: Vec<RawFd> = match std::fs::read_dir("/proc/self/fd") {
-        Ok(entries) => entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect(),
-        Err(_) => (0..UNLISTED_END).collect(),
+/// Keeps the descriptors from `first` on from a command.
+pub(crate) fn withhold_descriptors(command: &mut Command, first: RawFd) {
+    /// The number of close_range(2), which is the same on all architectures. glibc has no wrapper before 2.34.
+    const CLOSE_RANGE: c_long = 436;
+    const CLOSE_RANGE_CLOEXEC: c_long = 4;
+    // The descriptors are marked and not closed, since the standard library reports a failed `execve` through one.
+    let mark = move || {
+        // SAFETY: the call takes three numbers, and only sets flags of descriptors.
+        if unsafe { syscall(CLOSE_RANGE, c_long::from(first), c_long::from(RawFd::MAX), CLOSE_RANGE_CLOEXEC) } != 0 {
+            mark_one_by_one(first);
+        }
+        Ok(())
     };
-    for number in open.into_iter().filter(|number| *number >= first) {
-        // SAFETY: the number is not -1. One that is closed by now gives EBADF, and one that this process has opened
-        // again has the flag already.
-        let _ = rustix::io::fcntl_setfd(unsafe { BorrowedFd::borrow_raw(number) }, rustix::io::FdFlags::CLOEXEC);
+    // SAFETY: the closure only makes system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(mark) };
+}
+
+/// Sets close-on-exec from `first` on, without allocating, where Linux is older than 5.11 or a filter refuses
+/// close_range(2).
+fn mark_one_by_one(first: RawFd) {
+    /// The end of the numbers that are tried if /proc cannot be read: Linux's default for `fs.nr_open`.
+    const UNLISTED_END: RawFd = 1 << 20;
+    let mark = |number| drop(set_flags(number, FdFlags::CLOEXEC));
+    let mark_listed = || -> rustix::io::Result<()> {
+        let folder = open(c"/proc/self/fd", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        let mut buffer = [MaybeUninit::uninit(); 1024];
+        let mut entries = RawDir::new(folder, &mut buffer);
+        while let Some(entry) = entries.next() {
+            let number = entry?.file_name().to_str().ok().and_then(|name| name.parse::<RawFd>().ok());
+            number.into_iter().filter(|number| *number >= first).for_each(mark);
+        }
+        Ok(())
+    };
+    if mark_listed().is_err() {
+        (first..UNLISTED_END).for_each(mark);
     }
+}
+
+/// Passes these descriptors to a command under their numbers, even if they were withheld before. The caller keeps them
+/// open until the command has started.
+pub(in crate::edge) fn pass_descriptors(command: &mut Command, numbers: Vec<RawFd>) {
+    // SAFETY: the closure only makes system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(move || numbers.iter().try_for_each(|number| set_flags(*number, FdFlags::empty()))) };
+}
+
+fn set_flags(number: RawFd, flags: FdFlags) -> io::Result<()> {
+    // SAFETY: no caller passes -1. A number that is not open gives EBADF and nothing worse.
+    Ok(fcntl_setfd(unsafe { BorrowedFd::borrow_raw(number) }, flags)?)
 }
 
 /// Makes a command give up root before it is executed, for this user and these groups, the primary one first.
@@ -174,6 +210,7 @@ unsafe extern "C" {
     safe fn getpgrp() -> c_int;
     fn sigaction(signal: c_int, new: *const SavedAction, old: *mut SavedAction) -> c_int;
     fn signal(signal: c_int, handler: usize) -> usize;
+    fn syscall(number: c_long, ...) -> c_long;
 }
 
 #[cfg(target_env = "gnu")]
@@ -223,6 +260,28 @@ mod tests {
         io::Write::write_all(&mut file, &[1; 100_000]).unwrap();
         assert_eq!(unallocated_ranges(&file).unwrap_or_default(), []);
         assert_eq!((size_of::<MapHead>(), size_of::<Map>()), (32, 32 + 56));
+    }
+
+    #[test]
+    fn a_command_gets_only_the_descriptors_that_are_passed_also_on_old_kernels() {
+        // `dup` does not set close-on-exec.
+        let files = [(); 2].map(|()| rustix::io::dup(tempfile::tempfile().unwrap()).unwrap());
+        let [passed, withheld] = files.each_ref().map(AsRawFd::as_raw_fd);
+        let on_old_kernel = |command: &mut Command, first| {
+            let mark = move || {
+                mark_one_by_one(first);
+                Ok(())
+            };
+            // SAFETY: as in `withhold_descriptors`.
+            unsafe { command.pre_exec(mark) };
+        };
+        for withhold in [withhold_descriptors, on_old_kernel] {
+            let mut command = Command::new("sh");
+            command.args(["-c", &format!("test -e /proc/self/fd/{passed} && ! test -e /proc/self/fd/{withheld}")]);
+            withhold(&mut command, 3);
+            pass_descriptors(&mut command, vec![passed]);
+            assert!(command.status().unwrap().success());
+        }
     }
 
     #[test]

@@ -4,7 +4,6 @@ use std::env;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +15,7 @@ use crate::cli::{Exit, Failure, output};
 use crate::config::consul::ConsulSources;
 use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, UNKNOWN_NAME, Verdict};
 use crate::edge::node::services_dir;
-use crate::edge::sys::entropy;
+use crate::edge::sys::{child, entropy};
 
 use super::flags::Line;
 use super::{Ended, Streams, Subcommand};
@@ -33,7 +32,8 @@ pub(super) fn agent(arguments: &[OsString]) -> Ended {
     let path = env::var_os("PATH").unwrap_or_default();
     let mut places = env::split_paths(&path).chain([own.join("../sbin"), own]).map(|place| place.join("holdfastd"));
     let program = places.find(|program| program.is_absolute() && program.is_file());
-    let error = Command::new(program.unwrap_or_else(|| "holdfastd".into())).arg("agent").args(arguments).exec();
+    let error =
+        child::callers_command(program.unwrap_or_else(|| "holdfastd".into())).arg("agent").args(arguments).exec();
     Err(Failure::Other(format!("Error! holdfastd cannot be started: {error}")))
 }
 

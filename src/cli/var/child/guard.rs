@@ -29,6 +29,7 @@ use crate::cli::var::child::job::{FORWARDED_SIGNALS, STOP_SIGNALS};
 use crate::cli::var::child::terminal::say;
 use crate::cli::{Exit, Failure};
 use crate::client::boot_now as now;
+use crate::edge::sys::child::{self, callers_command};
 
 /// The first argument, which marks this internal use of the program.
 pub(crate) const MARK: &str = "__under-lock";
@@ -74,7 +75,7 @@ fn become_command(supervisor: &OsString, command: &OsString, arguments: &[OsStri
     if requested.is_err() || !is_supervised {
         return Exit::LockLost;
     }
-    execute(Command::new(command).args(arguments), err)
+    execute(callers_command(command).args(arguments), err)
 }
 
 /// Replaces this process with `command`. If that fails, reports it and returns the status that a shell would.
@@ -92,10 +93,10 @@ pub(crate) struct Guard {
     pipe: ChildStdin,
 }
 
-/// Returns a command that runs this program again. Without /proc, the program is found by its name.
-fn this_program() -> Command {
+/// Returns a command from `build` that runs this program again. Without /proc, the program is found by its name.
+fn this_program(build: fn(OsString) -> Command) -> Command {
     let name = std::env::args_os().next().unwrap_or_else(|| "holdfast".into());
-    let mut command = if Path::new(OWN_FILE).exists() { Command::new(OWN_FILE) } else { Command::new(&name) };
+    let mut command = build(if Path::new(OWN_FILE).exists() { OWN_FILE.into() } else { name.clone() });
     withhold(&mut command).arg0(name);
     command
 }
@@ -107,7 +108,7 @@ fn this_program() -> Command {
 pub(crate) fn start_guard() -> Result<Guard, Failure> {
     let failed =
         |error: std::io::Error| Failure::Other(format!("cannot start the process that guards the command: {error}"));
-    let mut command = this_program();
+    let mut command = this_program(child::command);
     command.args([MARK, GUARD]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
     let mut child = command.spawn().map_err(failed)?;
     let lost = || failed(ErrorKind::BrokenPipe.into());
@@ -127,7 +128,7 @@ impl Guard {
 
     /// Builds the command so that it starts in the guard's group.
     pub(crate) fn command(&self, run: &[OsString]) -> Command {
-        let mut command = this_program();
+        let mut command = this_program(callers_command);
         command.args([MARK, RUN]).arg(std::process::id().to_string()).args(run);
         command.process_group(self.group().as_raw_pid());
         command

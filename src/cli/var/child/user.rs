@@ -10,6 +10,7 @@ use crate::cli::args::{CERT_VARIABLE, Global, KEY_VARIABLE, TOKEN_VARIABLE};
 use crate::cli::enrolment::machine_profile::GROUP;
 use crate::cli::enrolment::profile;
 use crate::cli::{Failure, environment};
+use crate::edge::sys::child::FIRST_DESCRIPTOR;
 use crate::edge::sys::os;
 use crate::edge::sys::service_user::{self, GROUPS, ServiceUser, USERS};
 
@@ -18,8 +19,6 @@ use super::say;
 /// The variables that hold the caller's credentials, or lead to them.
 const WITHHELD: [&str; 5] = [TOKEN_VARIABLE, profile::VARIABLE, CERT_VARIABLE, KEY_VARIABLE, "XDG_CONFIG_HOME"];
 const STANDARD_INPUT: [&str; 4] = ["-", "/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
-/// The first descriptor after the standard streams.
-const FIRST_DESCRIPTOR: RawFd = 3;
 
 /// The user as whom a command runs.
 pub(crate) struct User {
@@ -30,7 +29,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// Looks up a user by name or number, and keeps this process's descriptors from all programs that it starts.
+    /// Looks up a user by name or number.
     ///
     /// # Errors
     /// The user is unknown, or the caller is not root.
@@ -48,7 +47,6 @@ impl User {
         if account.gids.first() != readers.as_ref() {
             account.gids.retain(|gid| Some(*gid) != readers);
         }
-        os::close_on_exec_from(FIRST_DESCRIPTOR + RawFd::from(activated_sockets()));
         let of_variables = [KEY_VARIABLE, profile::VARIABLE].map(|name| environment(name).map(PathBuf::from));
         let mut files = of_variables.iter().chain([&global.token_file, &global.key_file]).flatten();
         let withholds_input = files.any(|file| STANDARD_INPUT.map(Path::new).contains(&&**file));
@@ -65,6 +63,7 @@ impl User {
         if self.withholds_input {
             command.stdin(Stdio::null());
         }
+        os::withhold_descriptors(command, FIRST_DESCRIPTOR + RawFd::from(activated_sockets()));
         os::run_as(command, self.account.uid, &self.account.gids);
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, PipeReader, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,9 +29,9 @@ use super::secrets::{SEARCHED_BYTES_MAX, Secrets};
 use crate::base::service::{CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX, shown_program};
 use crate::base::time::format_duration;
 use crate::edge::sys::as_user::as_user;
-use crate::edge::sys::open_files;
 use crate::edge::sys::panics::lock;
 use crate::edge::sys::service_user::{self, ServiceUser};
+use crate::edge::sys::{child, open_files};
 use crate::edge::workers::resolver::STACK_BYTES;
 use crate::server::io::NodeInput;
 
@@ -196,7 +196,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     let (program, arguments) = job.command.split_first().ok_or("the command is empty")?;
     exposure::refusal_of_command(&job.command).map_or(Ok(()), Err)?;
     let user = job.user.as_deref().map(other_user).transpose()?.flatten();
-    let mut guard = Command::new("/bin/sh");
+    let mut guard = child::command("/bin/sh");
     guard.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     let guard = guard.process_group(0).spawn().map(Guard);
     let guard = guard.map_err(|error| format!("cannot run /bin/sh, which guards the command: {error}"))?;
@@ -204,7 +204,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     let start = || -> io::Result<(Child, PipeReader)> {
         let (reader, writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&reader, true)?;
-        let mut command = Command::new(program);
+        let mut command = child::command(program);
         command.args(arguments).current_dir("/").env_clear().env(MARK, &job.mark);
         command.envs(INHERITED.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
         if let Some(ServiceUser { name, .. }) = &user {

@@ -52,6 +52,20 @@ fn the_soft_limit_is_raised_and_commands_get_the_original() {
 }
 
 #[test]
+fn the_command_of_a_check_and_its_guard_get_only_their_standard_streams() {
+    let dir = tempfile::tempdir().unwrap();
+    // The guard leads the command's process group.
+    let script = "read _ _ _ _ guard _ </proc/self/stat; ls /proc/$guard/fd; ls /proc/self/fd";
+    let check = format!(r#"check {{ id = "files" name = "files" args = ["sh", "-c", "{script}"] interval = "1s" }}"#);
+    let agent = start_pair("exec 7</dev/null", dir.path(), &["-enable-local-script-checks", "-hcl", &check]);
+    let consul = Consul::of(&agent).ready();
+    // The last descriptor is the directory that `ls` reads. A guard that is still starting has its libraries open.
+    eventually("a check that sees no other descriptor", || {
+        (consul.get("agent/checks").json()["files"]["Output"] == "0\n1\n2\n0\n1\n2\n3").then_some(())
+    });
+}
+
+#[test]
 fn idle_connections_leave_room_for_the_log_for_probes_and_for_writers() {
     let daemon = Setup::new(NO_LIMITS).filter("info").after_shell(&format!("ulimit -n {LIMIT}")).start();
     let _idle = [hold(daemon.rpc, &[6], LIMIT), hold(daemon.http, b"", LIMIT)];

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::cli::Failure;
-use crate::cli::var::environment::{is_name, is_reserved};
+use crate::cli::var::environment::{is_name, is_reserved, without_line_end};
 use crate::cli::var::spec::EMPTY;
 
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -206,12 +206,14 @@ fn double_quoted<'a>(text: &'a str, value: &mut String, doubt: &mut Doubt) -> Re
     }
 }
 
-/// Formats the items of the variable at `path` as a `.env` file. Also returns the warnings about them.
+/// Formats the items of the variable at `path` as a `.env` file, with the values that `var exec` would pass. Also
+/// returns the warnings about them.
 ///
 /// # Errors
 /// Names an item that a shell would not take as a plain assignment.
 pub(super) fn export(items: &BTreeMap<String, String>, path: &str) -> Result<(String, Vec<String>), Failure> {
-    let text = write(items).map_err(|why| Failure::Other(format!("{path}: {why}")))?;
+    let items = items.iter().map(|(name, value)| (name.clone(), without_line_end(value).to_owned())).collect();
+    let text = write(&items).map_err(|why| Failure::Other(format!("{path}: {why}")))?;
     let warnings = items.iter().flat_map(|(name, value)| {
         let runs_code = is_reserved(name).then_some("could make programs run other code");
         runs_code

@@ -44,7 +44,7 @@ pub(super) fn build<'a>(
 ) -> Result<Environment, Failure> {
     let mut merged = BTreeMap::new();
     for (path, items) in variables {
-        merged.extend(items.iter().map(|(key, value)| (key, (path, value))));
+        merged.extend(items.iter().map(|(key, value)| (key, (path, without_line_end(value)))));
     }
     // The record of `var lock --once-per` is no setting, and must not restart the command.
     merged.retain(|key, _| *key != once::ITEM);
@@ -63,10 +63,17 @@ pub(super) fn build<'a>(
         } else if name.len() + value.len() + 2 > ENTRY_BYTES_MAX {
             return refused("is larger than the 128 KiB that the system allows for one value of the environment");
         } else {
-            environment.values.insert(name, value.clone());
+            environment.values.insert(name, value.to_owned());
         }
     }
     Ok(environment)
+}
+
+/// Returns a value as an environment gets it. A single line loses the line end that `echo` or an editor has added; a
+/// text of several lines, such as a certificate, stays as it is.
+pub(super) fn without_line_end(value: &str) -> &str {
+    let line = value.strip_suffix("\r\n").or_else(|| value.strip_suffix('\n'));
+    line.filter(|line| !line.contains('\n')).unwrap_or(value)
 }
 
 /// Returns whether `text` is a portable name of an environment variable (POSIX, "Environment Variables").
@@ -99,9 +106,19 @@ mod tests {
         let odd =
             ["", "1st", "a=b", "a b", "tls.crt", "BASH_FUNC_ls%%", "a\0", "\u{1b}[2J", "\u{fc}"].map(|key| (key, "x"));
         let built = of(&[&[("a", "1"), ("b", "\0")], &odd, &[("b", "$(2)\n")]], "", &[]).unwrap();
-        assert_eq!(built.values, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "$(2)\n".to_owned())].into());
+        assert_eq!(built.values, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "$(2)".to_owned())].into());
         assert_eq!(built.warnings.len(), odd.len());
         assert!(built.warnings.iter().all(|text| text.contains(" of p1 ") && !text.contains(char::is_control)));
+    }
+
+    #[test]
+    fn only_a_single_line_loses_its_line_end() {
+        for (stored, passed) in [("a\n", "a"), (" a \r\n", " a "), ("\n", "")] {
+            assert_eq!(without_line_end(stored), passed);
+        }
+        for kept in ["", "a", "a\r", "a\n\n", "\na", "a\nb\n", "a\r\nb\r\n"] {
+            assert_eq!(without_line_end(kept), kept);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 
 use super::{fresh, put};
 use crate::rig::Setup;
-use crate::rig::cli::{Ran, runs, until_gone};
+use crate::rig::cli::{Ran, program_at, runs, until_gone};
 
 /// Prints its settings and its process ID, and runs until it is ended.
 const SERVICE: &str = "echo \"up $a $b $$\"; exec sleep 1000";
@@ -31,6 +31,37 @@ fn items_reach_the_command_as_data() {
         assert!(daemon.holdfast(&[start, &["web", "none", "--", "true"]].concat()).failed(1).contains("\"none\""));
     }
     assert!(daemon.holdfast(&["var", "exec", "web", "true"]).failed(2).contains("-- <COMMAND>"));
+}
+
+#[test]
+fn a_value_of_one_line_reaches_an_environment_without_its_line_end() {
+    let daemon = fresh();
+    put(&daemon, "db", &["b=windows\r\n", "c=two\nlines\n"]);
+    daemon.holdfast_reads(b"hunter2\n", &["var", "set", "db", "a=-"]).ok();
+    assert_eq!(daemon.holdfast(&["var", "get", "--item", "a", "db"]).ok(), "hunter2\n");
+    for start in [&["var", "exec"][..], &["var", "exec", "--watch"]] {
+        let printed = daemon.holdfast(&[start, &["db", "--", "printenv", "a", "b", "c"]].concat()).ok();
+        assert_eq!(printed, "hunter2\nwindows\ntwo\nlines\n\n");
+    }
+    assert_eq!(daemon.holdfast(&["var", "get", "--env", "db"]).ok(), "a=hunter2\nb=windows\nc='two\nlines\n'\n");
+}
+
+#[test]
+fn a_users_command_keeps_the_descriptors_of_its_caller_and_gets_none_of_holdfasts() {
+    let daemon = fresh();
+    put(&daemon, "db", &["a=1"]);
+    let list = |holdfast: &str| {
+        let mut shell = program_at("sh".as_ref());
+        let cli = daemon.cli();
+        shell.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let script = format!("exec {holdfast} ls /proc/self/fd 7</dev/null");
+        Ran::of(shell.args(["-c", &script, "sh"]).arg(cli.get_program()).output().unwrap()).ok()
+    };
+    let of_caller = list("");
+    assert!(of_caller.contains("7\n"), "{of_caller}");
+    for verb in ["exec", "exec --watch", "lock"] {
+        assert_eq!(list(&format!("\"$@\" var {verb} db --")), of_caller, "{verb}");
+    }
 }
 
 #[test]

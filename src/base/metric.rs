@@ -277,9 +277,10 @@ metrics! {
     ServicesUnavailable: Gauge "holdfast.service.unavailable" "holdfast_services_unavailable" None,
         "Services that have no listed instance.";
     ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),
-        "Unhealthy instances, for up to 200 services that have any, first those without a healthy one.";
+        "Unhealthy instances, for up to 200 services that have any and that the caller may list, first those without a \
+         healthy one. The sum of all others is under *.";
     ServiceListed: Gauge "holdfast.service.listed" "holdfast_service_listed_instances" Some("namespace,service"),
-        "Healthy instances of the services that holdfast_service_unlisted_instances shows.";
+        "Healthy instances of the services that holdfast_service_unlisted_instances names.";
     NodeConns: Gauge "holdfast.node_conns" "holdfast_node_connections" None,
         "Connections that lead to a node.";
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,

@@ -29,15 +29,19 @@ fn set_service_gauges(metrics: &mut Metrics, state: &State) {
     metrics.set(Id::ServicesUnavailable, unavailable.count() as f64);
 }
 
-/// Sets the gauges that name services, for those that the caller may list.
+/// Sets the gauges that name services, for those that the caller may list. The unhealthy instances of all others are
+/// summed up under `*`, so that every caller can alert on the total.
 fn name_services(metrics: &mut Metrics, state: &State, may_list: impl Fn(&Service) -> bool) {
     metrics.clear_labelled(Id::ServiceUnlisted);
     metrics.clear_labelled(Id::ServiceListed);
+    let mut unnamed: usize = state.impaired_services().map(|service| service.counts.unhealthy()).sum();
     for service in state.impaired_services().filter(|service| may_list(service)).take(SERVICE_SERIES_MAX) {
         let labels = format!("{},{}", service.namespace, service.name);
         metrics.set_labelled(Id::ServiceUnlisted, &labels, service.counts.unhealthy() as f64);
         metrics.set_labelled(Id::ServiceListed, &labels, service.counts.healthy() as f64);
+        unnamed -= service.counts.unhealthy();
     }
+    metrics.set_labelled(Id::ServiceUnlisted, "*,*", unnamed as f64);
 }
 
 impl Server {

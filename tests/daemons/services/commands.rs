@@ -186,6 +186,27 @@ fn a_narrow_token_sees_its_own_services_and_learns_what_it_lacks() {
 }
 
 #[test]
+fn a_scrape_gets_the_sum_of_the_unhealthy_instances_that_it_may_not_list() {
+    let server = Daemon::start(&format!("[acl]\nenabled = true\n{LONG_TTL}"));
+    let management = run(&server, "acl bootstrap --json").json()["secret"].as_str().unwrap().to_owned();
+    let scrape = |token: &str| -> Vec<String> {
+        let header = format!("X-Nomad-Token: {token}");
+        let text =
+            HttpClient::dial(server.http).request("GET", "/v1/metrics?format=prometheus", &[&header], b"").text();
+        assert!(!token.is_empty() || !text.contains("cart"), "{text}");
+        let series = text.lines().filter_map(|line| line.strip_prefix("holdfast_service_unlisted_instances"));
+        series.map(str::to_owned).collect()
+    };
+    let series = |namespace, service, count| format!("{{namespace=\"{namespace}\",service=\"{service}\"}} {count}");
+    assert_eq!(scrape(""), [series("*", "*", 0)]);
+    let services = [("default/cart", 80, "no"), ("default/cart", 81, ""), ("default/web", 90, "no")];
+    let services = services.map(|(name, port, failure)| instance(name, port, failure));
+    Node::register(&server, "11", "web-03").publish(&server, &management, &services);
+    assert_eq!(scrape(""), [series("*", "*", 2)]);
+    assert_eq!(scrape(&management), [series("*", "*", 0), series("default", "cart", 1), series("default", "web", 1)]);
+}
+
+#[test]
 fn lists_longer_than_a_page_are_complete() {
     let server = Daemon::start(LONG_TTL);
     for nth in 0..5 {

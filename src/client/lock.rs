@@ -131,6 +131,8 @@ pub(crate) struct Claim {
     /// The lock's ID, a bearer secret.
     pub(crate) id: String,
     options: LockOptions,
+    /// Whether the lock is refused in a namespace that is not in use.
+    pub(crate) checks_namespace: bool,
 }
 
 /// The result of a successful acquisition.
@@ -169,7 +171,7 @@ impl Claim {
     /// # Errors
     /// Fails if the system's random number generator fails.
     pub(crate) fn new(scope: Scope, path: String, options: LockOptions) -> Result<Claim, Error> {
-        Ok(Claim { scope, path, id: new_id()?, options })
+        Ok(Claim { scope, path, id: new_id()?, options, checks_namespace: false })
     }
 
     /// Replaces the ACL token of later calls.
@@ -248,6 +250,7 @@ impl Claim {
             owner: self.options.owner.clone(),
             wait_time: nanos(wait),
             keep_items: true,
+            check_namespace: self.checks_namespace,
             write: self.scope.write(),
             ..VariablesApplyRequest::default()
         };

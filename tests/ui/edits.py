@@ -180,5 +180,22 @@ def stale_policy_editor(page, server):
     return [answer('/v1/holdfast/policy/raced', 409), answer('/v1/acl/policy/raced', 404)]
 
 
+def misspelt_namespace(page, server):
+    """The editor writes to no namespace that is not in use, and keeps what was typed."""
+    rules = 'namespace "*" { variables { path "typed/*" { capabilities = ["write", "read"] } } }'
+    narrow = server.token_with('typist', rules)
+    for token in (server.token, narrow['SecretID']):
+        server.open(page, '/ui/variables/new?namespace=prodution', token)
+        page.type('[placeholder="app/db"]', 'typed/db')
+        page.type('[aria-label="Name of the item"]', 'k')
+        page.click('button', 'Create')
+        page.see('there is no namespace "prodution"')
+        assert server.api('GET', '/v1/vars?namespace=prodution') == []
+    server.api('PUT', '/v1/namespace/prodution', {'Name': 'prodution'})
+    page.click('button', 'Create')
+    page.see('holdfast var get --namespace prodution typed/db')
+    return [answer('/v1/var/typed/db', 400), answer('/v1/holdfast/history/typed/db', 403)]
+
+
 TESTS = [namespace_in_address, superfluous_slashes, line_endings, stale_dialogs, new_policy_replaces_none,
-         policy_loses_keys, stale_policy_editor, namespace_of_a_narrow_token]
+         policy_loses_keys, stale_policy_editor, namespace_of_a_narrow_token, misspelt_namespace]

@@ -59,7 +59,7 @@ fn a_write_names_its_variables_and_no_secret() {
     assert_eq!(one.without_secrets(&error), "variable is locked by <secret>, not for <secret>");
 
     let ops = (0..70).map(|n| TxnOp { op: "set".to_owned(), var: Some(variable(&format!("p{n}"))), fence: 0 });
-    let request = TxnRequest { ops: ops.collect(), write };
+    let request = TxnRequest { ops: ops.collect(), write, ..TxnRequest::default() };
     let many = of(&world, "Holdfast.VariablesTxn", &request.to_bytes());
     assert_eq!((many.objects.len(), many.more, many.objects[1].as_str()), (MAX_OBJECTS, 6, "p1"));
     for shown in [format!("{:?}", one.objects), format!("{:?}", many.objects)] {
@@ -164,7 +164,8 @@ fn a_transaction_across_namespaces_names_the_namespace_of_each_variable() {
             TxnOp { var: Some(var), ..TxnOp::default() }
         };
         let write = WriteRequest { namespace: of_request.to_owned(), ..WriteRequest::default() };
-        let request = TxnRequest { ops: of_ops.into_iter().enumerate().map(op).collect(), write };
+        let request =
+            TxnRequest { ops: of_ops.into_iter().enumerate().map(op).collect(), write, ..TxnRequest::default() };
         let subject = of(&World::new(), "Holdfast.VariablesTxn", &request.to_bytes());
         assert_eq!((subject.namespace.as_str(), subject.objects), (namespace, objects.map(str::to_owned).to_vec()));
     }

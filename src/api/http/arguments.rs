@@ -66,10 +66,11 @@ impl From<ReadOptions<'_>> for QueryOptions {
 
 /// Adds the arguments of Variables.Apply.
 pub(super) fn add_apply(arguments: &VariablesApplyRequest, map: &mut SparseMap<'_>) {
-    let VariablesApplyRequest { op, var, fence, owner, wait_time, keep_items, write } = arguments;
+    let VariablesApplyRequest { op, var, fence, owner, wait_time, keep_items, check_namespace, write } = arguments;
     let WriteRequest { region, namespace, auth_token, idempotency_token, forwarded } = write;
     map.text("Op", op).unsigned("Fence", *fence).text("Owner", owner).signed("WaitTime", *wait_time);
-    map.flag("KeepItems", *keep_items).text("Region", region).text("Namespace", namespace);
+    map.flag("KeepItems", *keep_items).flag("CheckNamespace", *check_namespace);
+    map.text("Region", region).text("Namespace", namespace);
     map.text("AuthToken", auth_token).text("IdempotencyToken", idempotency_token).flag("Forwarded", *forwarded);
     if let Some(var) = var {
         SparseMap::write(map.field("Var"), |map| add_variable(var, map));
@@ -136,7 +137,16 @@ mod tests {
             forwarded: true,
         };
         let (op, owner) = ("o".into(), "w".into());
-        let set = VariablesApplyRequest { op, var: Some(var), fence: 7, owner, wait_time: 8, keep_items: true, write };
+        let set = VariablesApplyRequest {
+            op,
+            var: Some(var),
+            fence: 7,
+            owner,
+            wait_time: 8,
+            keep_items: true,
+            check_namespace: true,
+            write,
+        };
         let empty = Variable { lock: Some(VariableLock::default()), items: Some([].into()), ..Variable::default() };
         let only = |var| VariablesApplyRequest { var, ..VariablesApplyRequest::default() };
         for arguments in [set, only(Some(empty)), only(Some(Variable::default())), only(None)] {

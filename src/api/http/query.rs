@@ -36,8 +36,17 @@ const GUARDS: &[(&str, &[&str])] = &[
 ];
 
 /// Parameters that decide whether a write happens, where, and which data it preserves.
-const WRITE_PARAMETERS: &[&str] =
-    &["cas", "fence", "lock-acquire", "lock-renew", "lock-release", "keep-items", "namespace", "region"];
+const WRITE_PARAMETERS: &[&str] = &[
+    "cas",
+    "fence",
+    "lock-acquire",
+    "lock-renew",
+    "lock-release",
+    "keep-items",
+    "check-namespace",
+    "namespace",
+    "region",
+];
 
 /// The parameters of a request, in order.
 pub(super) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);

@@ -125,13 +125,13 @@ fn lock_is_acquired_renewed_and_released() {
 }
 
 #[test]
-fn a_lock_without_items_empties_its_variable() {
+fn a_lock_without_items_keeps_those_of_its_variable() {
     let mut world = world();
     set(&mut world, "", "p");
     let reply = applied(&mut world, &changed(acquire("p", ID), |var| var.items = None));
-    assert_eq!((reply.input.unwrap().items, reply.output.unwrap().items.unwrap().len()), (None, 0));
+    assert_eq!((reply.input.unwrap().items, reply.output.unwrap().items), (None, items(&[("k", "v")])));
     let read: VariablesReadResponse = get(&mut world, "p", 0).body();
-    assert_eq!(read.data.unwrap().items.unwrap().len(), 0);
+    assert_eq!(read.data.unwrap().items, items(&[("k", "v")]));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::{ApplyResult, State};
-use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest};
+use crate::wire::body::var::{TxnOp, Variable, VariableLock, VariablesApplyRequest};
 use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
@@ -51,7 +51,7 @@ pub(in crate::api) fn apply(request: &Call<'_, VariablesApply>, state: &State, c
         args.wait_time = 0;
     }
     let namespace = std::mem::take(&mut args.write.namespace);
-    let (op, finish) = prepare(args, &namespace, &access, ctx)?;
+    let (op, finish) = prepare(args, &namespace, &access, state, ctx)?;
     ctx.server.quotas.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
@@ -68,6 +68,7 @@ fn prepare(
     requested: VariablesApplyRequest,
     namespace: &str,
     access: &Authorization,
+    state: &State,
     ctx: &Ctx,
 ) -> Result<(VarOp, VarFinish), HandlerError> {
     let mut var = requested.var.ok_or("variable must not be nil")?;
@@ -83,7 +84,14 @@ fn prepare(
     let allows = |capability| access.acl.allows_variable(&var.namespace, &var.path, capability);
     access.require(allows(capability))?;
     let may_read = allows(VarCapability::Read);
+    // Clients send the reply of a lock-acquire back to release the lock. Only a reader may learn that the items match.
+    if kind == VarOpKind::LockRelease && may_read && has_stored_items(&var, state, ctx) {
+        var.items = None;
+    }
     check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
+    if requested.check_namespace {
+        check_namespace(&var.namespace, state)?;
+    }
     let owner = if kind == VarOpKind::LockAcquire { owner(requested.owner, access)? } else { String::new() };
     let generates_lock_id = kind == VarOpKind::LockAcquire && var.lock.as_ref().is_none_or(|lock| lock.id.is_empty());
     fill_lock(kind, &mut var, || lock_id(ctx));
@@ -97,13 +105,14 @@ fn prepare(
         (Some(cipher), false) => Some(cipher.encrypt(&namespace, &path, ctx.seed, &items)?),
     };
     let wait = Duration::from_nanos(u64::try_from(requested.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
+    let keep_items = kind == VarOpKind::LockAcquire && (requested.keep_items || items.is_empty());
     let finish = VarFinish {
         kind,
         namespace: Arc::clone(&namespace),
         path: Arc::clone(&path),
         input: var.to_shared(),
         items,
-        keep_items: kind == VarOpKind::LockAcquire && requested.keep_items,
+        keep_items,
         may_read,
         management: access.acl.management,
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
@@ -125,9 +134,28 @@ fn prepare(
         lock_delay: lock.lock_delay,
         owner,
         fence: requested.fence,
-        keep_items: finish.keep_items,
+        keep_items,
     };
     Ok((op, finish))
+}
+
+/// Returns whether a request has items, and exactly those that are stored.
+fn has_stored_items(var: &Variable, state: &State, ctx: &Ctx) -> bool {
+    var.items.as_ref().is_some_and(|items| {
+        let stored = state.var(&var.namespace, &var.path).and_then(|stored| open(stored, ctx).ok());
+        stored.is_some_and(|stored| stored == items.to_bytes())
+    })
+}
+
+/// Refuses a namespace whose name is probably misspelt. Nomad lets variables be in one that was never created, so such
+/// a namespace counts once it is in use. Only the server can tell: a token that may write may be unable to list.
+fn check_namespace(name: &str, state: &State) -> Result<(), HandlerError> {
+    let has_history = || state.histories_from(name, "").next().is_some_and(|first| first.name().0 == name);
+    if state.namespace(name).is_some() || state.has_vars_in(name) || has_history() {
+        return Ok(());
+    }
+    let remedy = "check its name, or create it with \"holdfast namespace apply\"";
+    Err(coded(400, format_args!("there is no namespace {name:?}; {remedy}")))
 }
 
 /// Returns the label of a lock's holder: the requested one, or the caller's accessor.
@@ -293,8 +321,9 @@ pub(in crate::api) fn txn(request: &Call<'_, VariablesTxn>, state: &State, ctx: 
         if matches!(VarOpKind::from_word(&op.op), Some(VarOpKind::LockAcquire | VarOpKind::LockRelease)) {
             return Err(numbered(nth, coded(400, format_args!("{} cannot be one write of several", op.op))));
         }
-        let requested = VariablesApplyRequest { op: op.op, var: op.var, fence: op.fence, ..Default::default() };
-        let prepared = prepare(requested, &args.write.namespace, &access, ctx);
+        let (TxnOp { op, var, fence }, check_namespace) = (op, args.check_namespace);
+        let requested = VariablesApplyRequest { op, var, fence, check_namespace, ..Default::default() };
+        let prepared = prepare(requested, &args.write.namespace, &access, state, ctx);
         let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
         if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
             let text = format!("{} in namespace {} is written twice", op.path, op.namespace);

@@ -83,7 +83,8 @@ fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<O
         let owner = args.owner.clone().unwrap_or_else(default_owner);
         let options = LockOptions { ttl: args.ttl, delay: args.delay, wait: give_up.since(now()), owner };
         let always_renews = !options.wait.is_zero();
-        let claim = Claim::new(connection.scope().clone(), path.to_owned(), options)?;
+        let mut claim = Claim::new(connection.scope().clone(), path.to_owned(), options)?;
+        claim.checks_namespace = true;
         let client = connection.client().clone();
         let mut has_new_credentials = false;
         let mut should_retry = |error: &client::Error| {

@@ -103,7 +103,7 @@ fn read(context: &Context, client: &Client, namespace: &str, path: &str) -> Resu
     Ok(client.invoke(methods::VariablesRead, &request)?.data)
 }
 
-/// Applies the operation `op` to a variable in its namespace. A `fence` of 0 is not checked.
+/// Applies the operation `op` to a variable in its namespace, which must be in use. A `fence` of 0 is not checked.
 fn apply(
     context: &Context,
     client: &Client,
@@ -112,7 +112,14 @@ fn apply(
     fence: u64,
 ) -> Result<VariablesApplyResponse, Error> {
     let (op, write) = (op.to_owned(), write(context, &var.namespace));
-    let request = VariablesApplyRequest { op, var: Some(var), fence, write, ..VariablesApplyRequest::default() };
+    let request = VariablesApplyRequest {
+        op,
+        var: Some(var),
+        fence,
+        check_namespace: true,
+        write,
+        ..VariablesApplyRequest::default()
+    };
     client.invoke(methods::VariablesApply, &request)
 }
 

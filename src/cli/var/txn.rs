@@ -47,7 +47,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, namespace: &str, file:
         _ => Ok(Vec::new()),
     };
     let mut removed = ops.iter().filter(|op| op.var.is_some()).map(loss).collect::<Result<Vec<_>, _>>()?;
-    let request = TxnRequest { ops, write: write(context, namespace) };
+    let request = TxnRequest { ops, check_namespace: true, write: write(context, namespace) };
     let reply = client.invoke(methods::VariablesTxn, &request)?;
     if reply.result != "ok" {
         removed.iter_mut().for_each(Vec::clear);

@@ -79,7 +79,7 @@ fn variable(path: String, bytes: usize) -> Option<Variable> {
 
 fn txn(op: &str, count: usize, bytes: usize) -> TxnRequest {
     let op = |nth| TxnOp { op: op.to_owned(), var: variable(format!("v{nth}"), bytes), ..TxnOp::default() };
-    TxnRequest { ops: (0..count).map(op).collect(), write: write() }
+    TxnRequest { ops: (0..count).map(op).collect(), write: write(), ..TxnRequest::default() }
 }
 
 fn apply(op: &str, bytes: usize) -> VariablesApplyRequest {

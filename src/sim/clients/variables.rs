@@ -216,7 +216,7 @@ pub(crate) fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
                 var: Some(variable(one)),
                 fence: one.fence,
             };
-            let request = TxnRequest { ops: writes.iter().map(op).collect(), write };
+            let request = TxnRequest { ops: writes.iter().map(op).collect(), write, ..TxnRequest::default() };
             ("Holdfast.VariablesTxn", request.to_bytes())
         }
         VarRequest::Renew { path, lock_id } => {

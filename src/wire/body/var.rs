@@ -70,8 +70,10 @@ wire_structs! {
         /// Extension: nanoseconds that a lock-acquire waits for its turn; 0 answers at once (R8.28).
         wait_time: i64 = "WaitTime",
         /// Extension: whether a lock-acquire keeps the items of an existing variable instead of those in the request,
-        /// so that the holder need not read them first.
+        /// so that the holder need not read them first. A lock-acquire without items always keeps them.
         keep_items: bool = "KeepItems",
+        /// Extension: whether to refuse the write if its namespace neither exists nor holds variables or history.
+        check_namespace: bool = "CheckNamespace",
         ..write: WriteRequest,
     }
     /// Reply of Variables.Apply, as clients read it. `Fence` is an extension, left out when 0.
@@ -137,6 +139,8 @@ wire_structs! {
     pub struct TxnRequest {
         /// In order; at most 64, each of another variable.
         ops: Vec<TxnOp> = "Ops",
+        /// Whether to refuse all writes if the namespace of one neither exists nor holds variables or history.
+        check_namespace: bool = "CheckNamespace",
         ..write: WriteRequest,
     }
     /// The result of one write in a transaction.

@@ -122,6 +122,7 @@ fn several_variables_are_written_all_or_not_at_all() {
     assert_eq!((&value["result"], &value["results"][1]["result"]), (&json!("conflict"), &json!("conflict")));
     assert!(ran.failed(1).contains("nothing was written"));
     assert_eq!(daemon.holdfast(&["var", "get", "--item", "sum", "a"]).ok(), "7");
+    daemon.holdfast(&["namespace", "apply", "web"]).ok();
     // In any letter case it is the same namespace, and a guard that is none writes nothing.
     let lower = json!([{ "op": "set", "var": { "path": "low", "items": { "k": "v" }, "namespace": "web" } }]);
     let name = file(&daemon, "lower.json", &serde_json::to_vec(&lower).unwrap());

@@ -87,6 +87,7 @@ fn lock_exits_with_the_commands_status() {
 #[test]
 fn command_gets_lock_details_and_stdin() {
     let daemon = fresh();
+    daemon.holdfast(&["namespace", "apply", "web"]).ok();
     let script = "echo $HOLDFAST_LOCK_PATH $HOLDFAST_LOCK_NAMESPACE $HOLDFAST_LOCK_FENCE; cat";
     let line = ["var", "lock", "--namespace", "web", "p", "--", "sh", "-c", script];
     let out = daemon.holdfast_reads(b"from the input\n", &line).ok();

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::rig::cli::Ran;
-use crate::rig::{Daemon, Value, json};
+use crate::rig::{Daemon, HttpClient, Value, eventually, json};
 
 fn items(daemon: &Daemon, namespace: &str, path: &str) -> Value {
     daemon.holdfast(&["var", "get", "--json", "--namespace", namespace, path]).json()["items"].take()
@@ -29,6 +29,72 @@ fn a_piped_variable_is_written_where_the_command_line_says() {
     assert_eq!(items(&daemon, "default", "app/db"), json!({"user": "web", "password": "old"}));
     let listed = daemon.holdfast(&["var", "list", "--json", "--namespace", "*"]).json();
     assert_eq!(listed.as_array().unwrap().len(), 3, "{listed}");
+}
+
+#[test]
+fn a_write_to_a_misspelt_namespace_is_refused_also_for_a_narrow_token() {
+    let daemon = Daemon::start("acl.enabled = true");
+    let secret = |ran: Ran| ran.json()["secret"].as_str().unwrap().to_owned();
+    let management = secret(daemon.holdfast(&["acl", "bootstrap", "--json"]));
+    let run = |token: &str, line: &str| {
+        let mut command = daemon.cli();
+        command.current_dir(daemon.setup.folder()).env("HOLDFAST_TOKEN", token);
+        Ran::of(command.args(line.split(' ')).output().unwrap())
+    };
+    let file = |name: &str, text: &str| fs::write(daemon.setup.folder().join(name), text).unwrap();
+    file("rules", r#"namespace "*" { variables { path "app/*" { capabilities = ["read", "write", "destroy"] } } }"#);
+    file("txn", r#"[{"Op": "set", "Var": {"Path": "app/txn", "Items": {"k": "v"}}}]"#);
+    run(&management, "acl policy apply narrow rules").ok();
+    let narrow = secret(run(&management, "acl token create --policy narrow --json"));
+    eventually("a key ring", || (run(&narrow, "var set app/db k=v").status == Some(0)).then_some(()));
+    run(&management, "var export --out export app/").ok();
+    let writes = ["set @ app/set k=v", "put @ app/put k=v", "txn @ txn", "import @ export", "lock @ app/lock true"];
+    let write = |token: &str, line: &str, namespace: &str| {
+        run(token, &format!("var {}", line.replace('@', &format!("--namespace {namespace}"))))
+    };
+    for line in writes.into_iter().chain(["purge @ app/db"]) {
+        for token in [&management, &narrow] {
+            let message = write(token, line, "prodution").failed(1);
+            assert!(message.contains("no namespace \"prodution\"; check its name"), "{line}: {message}");
+        }
+    }
+    assert_eq!(run(&management, "var list --json --namespace *").json().as_array().unwrap().len(), 1);
+    assert!(write(&narrow, "put @ other k=v", "prodution").failed(1).contains("Permission denied"));
+
+    // The narrow token sees nothing of these namespaces. Programs may still write to one that was never created.
+    run(&management, "namespace apply created").ok();
+    for namespace in ["with-variable", "with-history"] {
+        let (target, header) = (format!("/v1/var/other?namespace={namespace}"), format!("X-Nomad-Token: {management}"));
+        assert_eq!(
+            HttpClient::dial(daemon.http).request("PUT", &target, &[&header], br#"{"Items":{"k":"v"}}"#).status,
+            200
+        );
+    }
+    assert_eq!(write(&management, "purge @ other", "with-history").status, Some(0));
+    write(&narrow, writes[0], "with").failed(1);
+    for namespace in ["created", "with-variable", "with-history"] {
+        writes.iter().for_each(|line| drop(write(&narrow, line, namespace).ok()));
+    }
+}
+
+#[test]
+fn a_lock_without_items_keeps_those_of_the_variable() {
+    let daemon = Daemon::start("").with_keys();
+    let put = |operation: &str, body: &Value| {
+        let target = format!("/v1/var/app/db?{operation}");
+        HttpClient::dial(daemon.http).request("PUT", &target, &[], body.to_string().as_bytes())
+    };
+    daemon.holdfast(&["var", "put", "app/db", "user=web"]).ok();
+    for body in [json!({}), json!({"Items": null}), json!({"Items": {}, "Lock": {"TTL": "1h"}})] {
+        let held = put("lock-acquire", &body).json();
+        assert_eq!(items(&daemon, "default", "app/db"), json!({"user": "web"}));
+        assert_eq!(held["Items"], json!({"user": "web"}));
+        // A release writes no items, but takes the reply as it is.
+        assert_eq!(put("lock-release", &json!({"Lock": held["Lock"], "Items": {"user": "other"}})).status, 400);
+        assert_eq!(put("lock-release", &held).status, 200);
+    }
+    put("lock-acquire", &json!({"Items": {"leader": "a"}}));
+    assert_eq!(items(&daemon, "default", "app/db"), json!({"leader": "a"}));
 }
 
 #[test]

@@ -49,7 +49,8 @@ fn all_pages_and_namespaces_are_copied_without_their_locks() {
     fill(&old, 1104);
     old.holdfast_reads(FIXTURE, &["var", "import", "-"]).ok();
     old.holdfast(&["namespace", "apply", "--description", "Ours", "default"]).ok();
-    assert_eq!(old.holdfast(&["var", "put", "--namespace", "web-not-created", "a", "k=v"]).status, Some(0));
+    let (target, body) = ("/v1/var/a?namespace=web-not-created", br#"{"Items":{"k":"v"}}"#);
+    assert_eq!(HttpClient::dial(old.http).request("PUT", target, &[], body).status, 200);
     lock(&old, "locks/with", &json!({"k": "v"}));
     lock(&old, "locks/without", &Value::Null);
 

@@ -98,6 +98,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
         owner: if acquires { ask.query.text("owner") } else { String::new() },
         wait_time: if acquires { ask.query.wait()?.max(0) } else { 0 },
         keep_items: acquires && ask.query.flag("keep-items"),
+        check_namespace: checks_namespace(ask),
         write: ask.write(),
     };
     let kind = Rendering::VariableWritten { lock: operation.is_some() };
@@ -131,6 +132,7 @@ fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
         op: if cas.is_some() { "delete-cas" } else { "delete" }.to_owned(),
         var: Some(var),
         fence: fence(ask)?.unwrap_or(0),
+        check_namespace: checks_namespace(ask),
         write: ask.write(),
         ..VariablesApplyRequest::default()
     };
@@ -146,11 +148,17 @@ fn fence(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
     ask.query.guard("fence", "can not parse fence")
 }
 
+/// Extension: refuse the write in a namespace that is not in use.
+fn checks_namespace(ask: &RouteRequest<'_>) -> bool {
+    ask.query.flag("check-namespace")
+}
+
 /// PUT `/v1/holdfast/txn` (R8.29).
 pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let ops = read_body(ask.raw_body(methods::VariablesTxn)?).map_err(|text| refusal(400, &text))?;
-    ask.call(methods::VariablesTxn, &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
+    let arguments = TxnRequest { ops, check_namespace: checks_namespace(ask), write: ask.write() };
+    ask.call(methods::VariablesTxn, &arguments, Rendering::Txn)
 }
 
 /// `/v1/holdfast/lock/:path` (R8.10).

@@ -36,7 +36,7 @@ export function unreadable(name, index, error) {
 export function writerOf(path) {
 	const api = varPath(path);
 	return async (index, items) => {
-		const target = `${api}${api.includes('?') ? '&' : '?'}cas=${index}`;
+		const target = `${api}${api.includes('?') ? '&' : '?'}cas=${index}&check-namespace`;
 		const { status, data } = await call(items ? 'PUT' : 'DELETE', target, { body: items ? { Items: items } : undefined, accept: [409] });
 		if (status !== 409) return null;
 		// The answer lacks the items for a token that may not read them.

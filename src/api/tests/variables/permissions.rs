@@ -91,7 +91,10 @@ fn each_variable_method_requires_its_permission() {
         let txn = |world: &mut World, path: &str| {
             let ops = ["app/y", path].map(|path| write(op, path)).map(|op| TxnOp { op: op.op, var: op.var, fence: 0 });
             let write = WriteRequest { auth_token: TOKEN.to_owned(), ..WriteRequest::default() };
-            world.call_bytes("Holdfast.VariablesTxn", &TxnRequest { ops: ops.to_vec(), write }.to_bytes())
+            world.call_bytes(
+                "Holdfast.VariablesTxn",
+                &TxnRequest { ops: ops.to_vec(), write, ..TxnRequest::default() }.to_bytes(),
+            )
         };
         if !op.starts_with("lock") {
             assert_eq!(allowed(&mut world, txn), parts, "{op}");

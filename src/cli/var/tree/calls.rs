@@ -37,12 +37,14 @@ pub(in crate::cli::var) struct Calls<'a> {
     client: Client,
     /// Whether a call has succeeded. Until then, an unreachable server is reported at once.
     has_connected: AtomicBool,
+    /// Whether writes are refused in a namespace that is not in use.
+    pub(super) checks_namespace: bool,
 }
 
 impl<'a> Calls<'a> {
     pub(in crate::cli::var) fn new(context: &'a Context) -> Calls<'a> {
         let client = Client::new(Settings { waits_for_leader: true, ..context.settings.clone() });
-        Calls { context, client, has_connected: AtomicBool::new(false) }
+        Calls { context, client, has_connected: AtomicBool::new(false), checks_namespace: false }
     }
 
     /// Makes a call, and repeats it for up to `--timeout` after a failure that is not a refusal.
@@ -155,7 +157,8 @@ impl<'a> Calls<'a> {
             if ops.is_empty() {
                 return Ok(conflicts);
             }
-            let request = TxnRequest { ops, write: write(self.context, DEFAULT_NAMESPACE) };
+            let write = write(self.context, DEFAULT_NAMESPACE);
+            let request = TxnRequest { ops, check_namespace: self.checks_namespace, write };
             let reply = match (self.invoke(methods::VariablesTxn, &request), request.ops.as_slice()) {
                 (Ok(reply), _) => reply,
                 (Err(error), [TxnOp { var: Some(var), .. }]) => {

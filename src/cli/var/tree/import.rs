@@ -72,7 +72,9 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     let total = check(&mut file, args, &progress)?;
     progress.begin_variables(if args.dry_run { "Comparing" } else { "Importing" }, Some(total));
     let report = Report::new(context, out, progress);
-    let (calls, written) = (Calls::new(context), BTreeMap::new());
+    let (mut calls, written) = (Calls::new(context), BTreeMap::new());
+    // Only a name that was typed can be misspelt. Those of the file were in use where it was exported.
+    calls.checks_namespace = args.namespace.is_some();
     let mut import = Import { context, args, calls, report, total, counts: [0; 5], version: None, written };
     // This first call also reports an unreachable server before many calls overlap.
     let known = import.calls.namespaces("")?;

@@ -68,7 +68,7 @@ fn assert_acknowledged(pair: &Pair) {
 #[test]
 fn a_lock_waiter_does_not_stop_large_transactions() {
     let op = |nth| TxnOp { op: "set".to_owned(), var: Some(variable(&format!("app/config/{nth}"), 1)), fence: 0 };
-    let txn = TxnRequest { ops: (0..64).map(op).collect(), write: write() };
+    let txn = TxnRequest { ops: (0..64).map(op).collect(), write: write(), ..TxnRequest::default() };
     beside_waiters(|pair, conn| {
         for _ in 0..320 {
             pair.send(conn, "Holdfast.VariablesTxn", &txn);

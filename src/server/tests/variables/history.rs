@@ -107,19 +107,20 @@ fn every_write_of_items_is_a_version_with_its_writer_and_its_changes() {
 }
 
 #[test]
-fn a_lock_makes_a_version_only_if_it_writes_or_removes_items() {
+fn a_lock_makes_a_version_only_if_it_writes_items() {
     let mut api = Api::new();
-    let lock_and_release = |api: &mut Api, path: &str, query: &str| {
-        let held = api.ask(&format!("PUT /v1/var/{path}?lock-acquire{query}"), json!({}));
+    let lock_and_release = |api: &mut Api, path: &str, query: &str, items: Value| {
+        let held = api.ask(&format!("PUT /v1/var/{path}?lock-acquire{query}"), json!({ "Items": items }));
         api.ask(&format!("PUT /v1/var/{path}?lock-release"), json!({ "Lock": { "ID": held["Lock"]["ID"] } }));
     };
-    lock_and_release(&mut api, "plain", "");
+    lock_and_release(&mut api, "plain", "", Value::Null);
     assert_eq!(api.column("plain", "Change"), json!([]));
     let first = api.put("app/db", json!({ "a": "1" }));
-    lock_and_release(&mut api, "app/db", "&keep-items");
+    lock_and_release(&mut api, "app/db", "&keep-items", json!({ "b": "2" }));
+    lock_and_release(&mut api, "app/db", "", Value::Null);
     assert_eq!(api.column("app/db", "Version"), json!([first]));
     assert!(api.history("app/db")["ModifyIndex"].as_u64().unwrap() > first);
-    lock_and_release(&mut api, "app/db", "");
+    lock_and_release(&mut api, "app/db", "", json!({ "b": "2" }));
     assert_eq!(api.column("app/db", "Removed"), json!([["a"], []]));
     assert_eq!(api.items("app/db", first), Ok(json!({ "a": "1" })));
 }

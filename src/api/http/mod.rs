@@ -14,6 +14,7 @@ pub(crate) mod reply;
 mod routes;
 mod session_headers;
 mod shapes;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -26,9 +27,9 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub(crate) use self::body::go_time_of;
-pub(crate) use self::consul::ConsulRendering;
 pub(crate) use self::consul::read_registration;
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
+pub(crate) use self::consul::{ConsulRendering, meta_headers as consul_meta_headers};
 pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::origin_policy::{OriginPolicy, is_health_check};
 pub(crate) use self::origin_policy::{token_of, token_to_verify};

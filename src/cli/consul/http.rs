@@ -1,8 +1,9 @@
-//! A client of Consul's HTTP API, which follows no redirect. Only [`Consul::call`] can change anything there.
+//! A client of Consul's HTTP API, which follows no redirect. Only [`Consul::call`] and [`Consul::upload`] can
+//! change anything there.
 
 use std::cell::Cell;
 use std::fmt;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a list that is read item by item. Consul encodes all of it before it sends the first byte.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The same for a snapshot, which the servers must compress or restore first.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The first and the longest pause after Consul has refused a request for its rate limit.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Maximum size of an answer, or of one item of a list that is read item by item, in bytes.
@@ -29,7 +32,7 @@ const JSON_BYTES_MAX: u64 = 128 * 1024 * 1024;
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum size of the text of an error that is read, in bytes, and number of its characters that are shown.
 const ERROR_BYTES_MAX: u64 = 16 * 1024;
-const ERROR_CHARS_SHOWN: usize = 200;
+const ERROR_CHARS_SHOWN: usize = 600;
 
 /// The way to a Consul agent. It has no `Debug`, because it has secrets.
 #[derive(Clone)]
@@ -56,6 +59,9 @@ pub(super) struct Consul {
 
 /// A method, a path below `/v1/`, and a body.
 type Ask<'a> = (&'a str, &'a str, &'a [u8]);
+
+/// A method, a path below `/v1/`, and the source of a body with its length in bytes.
+type Request<'a> = (&'a str, &'a str, &'a mut dyn Read, u64);
 
 /// A response that is not a success.
 pub(super) struct Refusal {
@@ -89,9 +95,37 @@ impl Consul {
     }
 
     /// Sends any request once, and returns the body of its answer.
-    pub(super) fn call(&self, ask @ (_, path, _): Ask<'_>) -> Result<Result<Vec<u8>, Refusal>, Failure> {
-        let (left, mut bytes) = (Cell::new(JSON_BYTES_MAX), Vec::new());
-        match self.open_once(ask, self.answer_timeout, &left)? {
+    pub(super) fn call(&self, (method, path, mut body): Ask<'_>) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+        let bytes = body.len() as u64;
+        self.read_answer((method, path, &mut body, bytes), self.answer_timeout)
+    }
+
+    /// Like [`Consul::call`], for the PUT of a snapshot of this many bytes.
+    pub(super) fn upload(
+        &self,
+        path: &str,
+        source: &mut dyn Read,
+        bytes: u64,
+    ) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+        self.read_answer(("PUT", path, source, bytes), SNAPSHOT_TIMEOUT)
+    }
+
+    /// Lets `read` take a snapshot while it arrives.
+    pub(super) fn download<T>(
+        &self,
+        path: &str,
+        read: impl FnOnce(&mut dyn Read) -> Result<T, Failure>,
+    ) -> Result<Result<T, Refusal>, Failure> {
+        // The archive's reader has its own limit.
+        match self.open(("GET", path, &[]), SNAPSHOT_TIMEOUT, &Cell::new(u64::MAX))? {
+            Ok(mut body) => read(&mut body).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    fn read_answer(&self, request: Request<'_>, limit: Duration) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+        let (path, left, mut bytes) = (request.1, Cell::new(JSON_BYTES_MAX), Vec::new());
+        match self.open_once(request, limit, &left)? {
             Ok(mut body) => {
                 body.read_to_end(&mut bytes).map(|_| Ok(bytes)).map_err(|error| self.unreached(path, &error))
             }
@@ -143,13 +177,13 @@ impl Consul {
     /// Like [`Consul::open_once`], but waits while Consul limits the rate of requests.
     fn open<'a>(
         &self,
-        ask: Ask<'_>,
+        (method, path, body): Ask<'_>,
         limit: Duration,
         left: &'a Cell<u64>,
     ) -> Result<Result<Body<'a>, Refusal>, Failure> {
         let (until, mut pause) = (Instant::now() + self.answer_timeout / 2, RETRY_PAUSES.0);
         loop {
-            match self.open_once(ask, limit, left)? {
+            match self.open_once((method, path, &mut { body }, body.len() as u64), limit, left)? {
                 Err(Refusal { status: 429 | 503, .. }) if Instant::now() < until => thread::sleep(pause),
                 answer => return Ok(answer),
             }
@@ -160,12 +194,13 @@ impl Consul {
     /// Sends a request, and reads the head of its response. The body fails once it has used up `left` bytes.
     fn open_once<'a>(
         &self,
-        ask @ (_, path, _): Ask<'_>,
+        request: Request<'_>,
         limit: Duration,
         left: &'a Cell<u64>,
     ) -> Result<Result<Body<'a>, Refusal>, Failure> {
+        let path = request.1;
         let (mut stream, head, received) =
-            self.send(ask, limit).map_err(|error| self.unreached(path, &client::explained(error)))?;
+            self.send(request, limit).map_err(|error| self.unreached(path, &client::explained(error)))?;
         if self.needs_all && head.field_in(&received, "x-consul-results-filtered-by-acls") == Some(b"true") {
             return Err(self.failure(path, "the token may not see everything: use one that has only global-management"));
         }
@@ -184,7 +219,11 @@ impl Consul {
     }
 
     /// Returns the connection, the head of the response, and all bytes that have been received.
-    fn send(&self, (method, path, body): Ask<'_>, limit: Duration) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
+    fn send(
+        &self,
+        (method, path, body, bytes): Request<'_>,
+        limit: Duration,
+    ) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
         let Consul { prefix, authority, parameters, .. } = self;
         let separator = match path.contains('?') {
             _ if parameters.is_empty() => "",
@@ -196,13 +235,14 @@ impl Consul {
         for (start, value) in [("X-Consul-Token: ", &self.token), ("Authorization: Basic ", &self.auth)] {
             request.extend([start, value, "\r\n"].into_iter().filter(|_| !value.is_empty()));
         }
-        request.extend((method != "GET").then(|| format!("Content-Length: {}\r\n", body.len())));
-        let request = [request.as_bytes(), b"Connection: close\r\n\r\n", body].concat();
+        request.extend((method != "GET").then(|| format!("Content-Length: {bytes}\r\n")));
+        request.push_str("Connection: close\r\n\r\n");
+        let request = &mut request.as_bytes().chain(body.take(bytes));
         let mut socket = client::connect(&self.address, Instant::now() + CONNECT_TIMEOUT)?;
         socket.set_fixed_deadline(Instant::now() + limit);
         let mut stream = match &self.tls {
-            None => sent(socket, &request)?,
-            Some(tls) => sent(rustls::StreamOwned::new(tls.connection().map_err(io::Error::other)?, socket), &request)?,
+            None => sent(socket, request)?,
+            Some(tls) => sent(rustls::StreamOwned::new(tls.connection().map_err(io::Error::other)?, socket), request)?,
         };
         let (mut received, mut piece) = (Vec::new(), [0; 4096]);
         while received.len() < BUFFER_BYTES {
@@ -218,10 +258,15 @@ impl Consul {
     }
 }
 
-fn sent(mut stream: impl Read + Write + 'static, request: &[u8]) -> io::Result<Box<dyn Read>> {
-    stream.write_all(request)?;
-    stream.flush()?;
-    Ok(Box::new(stream))
+/// Writes a request. A server that refuses a large body may close the connection early, and its answer then says why.
+fn sent(mut stream: impl Read + Write + 'static, request: &mut dyn Read) -> io::Result<Box<dyn Read>> {
+    let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, &mut stream);
+    let written = io::copy(request, &mut buffered).and_then(|_| buffered.flush());
+    drop(buffered.into_parts());
+    match written {
+        Err(error) if !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => Err(error),
+        _ => Ok(Box::new(stream)),
+    }
 }
 
 /// The body of a response, without its framing. A body that ends early is an error.

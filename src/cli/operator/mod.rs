@@ -3,7 +3,7 @@
 mod database;
 pub(super) mod keyring;
 mod recover;
-mod snapshot;
+pub(super) mod snapshot;
 mod top;
 
 use std::io::Write;

@@ -148,7 +148,8 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     Err(Failure::Other(head.error_msg.clone()))
 }
 
-fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
+/// Checks a file, and returns its metadata, its figures and its size in bytes.
+pub(in crate::cli) fn summarized(file: &Path) -> Result<(archive::Meta, Summary, u64), Failure> {
     let source = input::open(file)?;
     let checked = if input::is_pipe(file) {
         summarize_once(source)
@@ -156,14 +157,22 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         let reopen = || std::fs::File::open(file).map_err(|error| error.to_string());
         first_pass(source, |_| ()).and_then(|(figures, rest)| rest.finish(reopen).map(|()| figures))
     };
-    let (meta, held, archive_bytes) = checked
-        .map_err(|why| Failure::in_file(file, format!("damaged or not a snapshot that this version reads: {why}")))?;
+    checked.map_err(|why| Failure::in_file(file, format!("damaged or not a snapshot that this version reads: {why}")))
+}
+
+/// Returns the IDs of the keys that a snapshot needs and does not carry.
+pub(in crate::cli) fn missing_keys<'a>(meta: &archive::Meta, held: &'a Summary) -> Vec<&'a str> {
+    let is_carried = |key_id: &str| meta.keyring.as_ref().is_some_and(|carried| carried.keys.contains_key(key_id));
+    held.required_keys().map(|key| &*key.key_id).filter(|id| !is_carried(id)).collect()
+}
+
+fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
+    let (meta, held, archive_bytes) = summarized(file)?;
     let figures = held.counts();
     let keys: Vec<&str> = held.keys().iter().map(|key| &*key.key_id).collect();
     let recovery_key_id = meta.keyring.as_ref().map(|carried| carried.recovery_key_id.as_str());
     let is_readable = held.has_readable_secrets() || recovery_key_id == Some("");
-    let is_carried = |key_id: &&str| meta.keyring.as_ref().is_some_and(|carried| carried.keys.contains_key(*key_id));
-    let required: Vec<&str> = held.required_keys().map(|key| &*key.key_id).filter(|id| !is_carried(id)).collect();
+    let required = missing_keys(&meta, &held);
     let counts: serde_json::Map<String, serde_json::Value> =
         figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
     let value = json!({
@@ -238,9 +247,8 @@ fn restore(
     let mut value = json!({ "name": name, "index": index });
     let mut text = format!("Restored {}, index {index}", output::clean(&name));
     if let Some(backup) = backup {
-        let command = way_back(&backup);
-        let [server, line] = [&backup.server, &command].map(|text| output::clean(text));
-        text += &format!("\nThe earlier state is saved on the server {server}. To go back to it, run there:\n  {line}");
+        let (command, advice) = way_back(&backup);
+        text += &format!("\n{advice}");
         value["backup"] = json!({ "server": backup.server, "file": backup.file, "command": command });
     }
     context.print(out, &value, &text)
@@ -259,10 +267,12 @@ fn question(held: &Summary, request: &SnapshotRestoreRequest) -> String {
     )
 }
 
-/// Returns the command that takes a restore back.
-fn way_back(backup: &SnapshotBeforeRestore) -> String {
+/// Returns the command that takes a restore back, and the lines that show it to a person.
+pub(in crate::cli) fn way_back(backup: &SnapshotBeforeRestore) -> (String, String) {
     let all = if backup.needs_all { "--all " } else { "" };
-    format!("holdfast operator snapshot restore {all}{}", shell_word(&backup.file))
+    let command = format!("holdfast operator snapshot restore {all}{}", shell_word(&backup.file));
+    let [server, line] = [&backup.server, &command].map(|text| output::clean(text));
+    (command, format!("The earlier state is saved on the server {server}. To go back to it, run there:\n  {line}"))
 }
 
 /// Interprets the reply to a restore. Once the archive is `sent`, a missing reply leaves the outcome unknown.

@@ -135,11 +135,12 @@ impl StreamContext<'_> {
                 method,
                 argument,
                 form: ResponseKind::Body(body),
+                is_consul,
                 upload: (Vec::new(), false),
             })),
             Plan::Upload { method, argument } => {
                 let upload = (request.body, !request.upload);
-                Some(HttpWork::Stream(HttpCall { method, argument, form: ResponseKind::Restored, upload }))
+                Some(HttpWork::Stream(HttpCall { method, argument, form: ResponseKind::Restored, is_consul, upload }))
             }
         }
     }

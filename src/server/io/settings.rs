@@ -440,6 +440,6 @@ fn conn_limits(config: &Config) -> conn::Limits {
         http_head_timeout: HTTP_HEAD_TIMEOUT,
         http_body_timeout: HTTP_BODY_TIMEOUT,
         http_idle_timeout: HTTP_IDLE_TIMEOUT,
-        http_uploads: &[("PUT", "/v1/operator/snapshot"), ("POST", "/v1/operator/snapshot")],
+        http_uploads: &[("PUT", "/v1/operator/snapshot"), ("POST", "/v1/operator/snapshot"), ("PUT", "/v1/snapshot")],
     }
 }

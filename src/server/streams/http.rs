@@ -25,7 +25,8 @@ const STOPPING: &str = "server is shutting down";
 impl ServedStreams {
     /// Begins a streaming call whose messages are the reply to a request.
     pub(in crate::server) fn begin_http(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, call: HttpCall) {
-        let stream = HttpStream::new(call.form, cx.settings.conn.max_message_bytes);
+        let mut stream = HttpStream::new(call.form, cx.settings.conn.max_message_bytes);
+        stream.is_consul = call.is_consul;
         // A client that has closed its half is assumed to be gone (R1.97).
         if stream.is_endless() && cx.conns.has_peer_finished(conn) {
             cx.with_conn(conn, |now, c| c.close(now));

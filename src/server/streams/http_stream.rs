@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::StreamingMethod;
-use crate::api::http::{StreamBody, render_stream_error};
+use crate::api::http::{StreamBody, consul_meta_headers, render_stream_error, snapshot};
 use crate::base::time::Instant;
-use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::body::operator::SnapshotRestoreResponse;
 use crate::wire::http::HttpReply;
 use crate::wire::msgpack::{DecodeError, Messages, Msg};
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper};
@@ -44,6 +44,8 @@ pub(in crate::server) enum ResponseAction {
 #[derive(Debug)]
 pub(in crate::server) struct HttpStream {
     pub(in crate::server) form: ResponseKind,
+    /// Whether the request came to Consul's port, which has headers of its own.
+    pub(super) is_consul: bool,
     max_message_bytes: usize,
     messages: Messages,
     begun: bool,
@@ -60,6 +62,7 @@ impl HttpStream {
     pub(in crate::server) fn new(form: ResponseKind, max_message_bytes: usize) -> HttpStream {
         HttpStream {
             form,
+            is_consul: false,
             max_message_bytes,
             messages: Messages::default(),
             begun: false,
@@ -153,15 +156,19 @@ impl HttpStream {
                 }
             }
             ResponseKind::Body(StreamBody::Snapshot) | ResponseKind::Restored => {
-                let reply = SnapshotSaveResponse::from_bytes(message)?;
+                // The reply to a save has a part of the same fields.
+                let whole = SnapshotRestoreResponse::from_bytes(message)?;
+                let reply = &whole.result;
                 if reply.error_code != 0 || !reply.error_msg.is_empty() {
                     self.fail(reply.error_code, &reply.error_msg, actions);
                 } else if self.form == ResponseKind::Restored {
                     self.over = true;
-                    let headers = vec![("X-Nomad-Index", reply.meta.index.to_string())];
-                    actions.push(ResponseAction::Reply(HttpReply { status: 200, headers, body: Vec::new() }));
+                    let index = if self.is_consul { "X-Consul-Index" } else { "X-Nomad-Index" };
+                    let response = snapshot::restored(&whole).with_headers([(index, reply.meta.index.to_string())]);
+                    actions.push(ResponseAction::Reply(response));
                 } else if let Some(ResponseAction::Begin(mut headers)) = self.begin() {
-                    headers.push(("Digest", reply.snapshot_checksum));
+                    headers.push(("Digest", reply.snapshot_checksum.clone()));
+                    headers.extend(self.is_consul.then(|| consul_meta_headers(&reply.meta)).into_iter().flatten());
                     actions.push(ResponseAction::Begin(headers));
                 }
             }
@@ -189,6 +196,7 @@ pub(in crate::server) struct HttpCall {
     pub(in crate::server) method: &'static StreamingMethod,
     pub(in crate::server) argument: Vec<u8>,
     pub(in crate::server) form: ResponseKind,
+    pub(in crate::server) is_consul: bool,
     /// The part of an upload that has arrived, and whether it is complete.
     pub(in crate::server) upload: (Vec<u8>, bool),
 }
@@ -197,6 +205,7 @@ pub(in crate::server) struct HttpCall {
 mod tests {
     use super::*;
     use crate::api;
+    use crate::wire::body::operator::SnapshotSaveResponse;
     use crate::wire::msgpack::Bytes;
 
     const EVENTS: ResponseKind = ResponseKind::Body(StreamBody::Events);
@@ -308,13 +317,13 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_restore_is_an_empty_answer_with_its_index() {
+    fn the_end_of_a_restore_is_answered_with_its_index() {
         let mut done = SnapshotSaveResponse::default();
         done.meta.index = 7;
         let mut stream = stream(ResponseKind::Restored);
         let actions = stream.take(&done.to_shared());
         let [ResponseAction::Reply(reply)] = actions.as_slice() else { panic!("{actions:?}") };
-        assert_eq!((reply.status, reply.body.len()), (200, 0));
-        assert_eq!(reply.headers, [("X-Nomad-Index", "7".to_owned())]);
+        assert_eq!((reply.status, reply.body.trim_ascii()), (200, &br#"{"Backup":null,"Warnings":[]}"#[..]));
+        assert!(reply.headers.contains(&("X-Nomad-Index", "7".to_owned())));
     }
 }

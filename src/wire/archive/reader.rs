@@ -120,7 +120,11 @@ impl Files {
         let meta: Meta = serde_json::from_slice(&meta).map_err(|error| ArchiveError::Metadata(error.to_string()))?;
         if ![FORMAT, FIRST_FORMAT].contains(&&*meta.format) || VERSION != meta.version {
             let what = match meta.format.as_str() {
-                "" => format!("its version is {}, known is {FORMAT} only", meta.version),
+                "" => format!(
+                    "its version is {}, known is {FORMAT} only. If it is Consul's, restore it in Consul, and copy the data \
+                     with \"holdfast consul import\"",
+                    meta.version
+                ),
                 other => {
                     format!("its format is {other:?} version {}, known is {FORMAT} version {VERSION}", meta.version)
                 }

@@ -163,7 +163,8 @@ fn foreign_snapshot_is_refused_with_the_reason() {
         br#"{"Version":1,"ID":"2-15-1","Index":15,"Term":2,"Peers":"kQ==","Configuration":{"Servers":[]},"Size":5}"#;
     assert_eq!(
         refused(&with_meta(nomads, b"state")),
-        "snapshot is not of holdfast: its version is 1, known is holdfast-2 only"
+        "snapshot is not of holdfast: its version is 1, known is holdfast-2 only. If it is Consul's, restore it in \
+         Consul, and copy the data with \"holdfast consul import\""
     );
     let later = br#"{"Version":4802,"Format":"holdfast-3","Size":5}"#;
     assert_eq!(

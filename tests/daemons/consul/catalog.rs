@@ -49,7 +49,6 @@ fn nodes_members_and_servers_are_read_as_in_consul() {
         ("query", 501, "prepared queries"),
         ("event/list", 501, "events"),
         ("acl/oidc/auth-url", 501, "ACLs"),
-        ("snapshot", 501, "snapshots"),
         ("operator/keyring", 501, "(gossip)"),
         ("agent/members?segment=a", 400, "segments"),
         ("health/service/web?sameness-group=a", 400, "sameness-group"),

@@ -37,14 +37,14 @@ pub(crate) use self::file::{FileContext, owners_of_lone_checks, read_file};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;
-pub(crate) use self::render::ConsulRendering;
+pub(crate) use self::render::{ConsulRendering, meta_headers};
 pub(super) use self::render::{body, error};
 pub(crate) use self::stored::{StoredCheck, stored_check, stored_service};
 use super::arguments::ReadOptions;
 use super::query::{Query, bearer_token, parse_uint, percent_decode};
 use super::reply::{Refusal, refusal, text_reply};
 use super::routes::PlanResult;
-use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
+use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields, snapshot};
 
 /// Parameters that decide whether a write happens and what it stores.
 const WRITE_PARAMETERS: [&str; 5] = ["cas", "acquire", "release", "recurse", "flags"];
@@ -69,6 +69,7 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("kv", key) => ask.checked()?.key(key),
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
+        ("snapshot", "") => ask.checked()?.snapshot(),
         ("acl", rest) => ask.checked()?.acl(rest),
         ("agent", "self") => ask.agent_self(),
         ("agent", "metrics") => ask.metrics(),
@@ -317,6 +318,14 @@ impl<'a> ConsulRequest<'a> {
             Err(refusal(413, &too_large(what, bytes, *max_value_bytes, name)))
         } else {
             Ok(())
+        }
+    }
+
+    fn snapshot(&self) -> PlanResult {
+        match self.request.method.as_str() {
+            "GET" => snapshot::save(QueryOptions { min_query_index: 0, ..self.read()? }),
+            "PUT" => snapshot::restore(&self.query, self.write()),
+            _ => Err(self.wrong_method("GET, PUT")),
         }
     }
 

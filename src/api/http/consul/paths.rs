@@ -53,7 +53,6 @@ pub(super) fn feature_of(path: &str) -> Option<&'static str> {
         ("event", _) => "events and exec",
         ("acl", _) => "legacy ACLs, OIDC logins, the list of templates, and replication",
         ("agent", "token") => "an agent's tokens other than the default one, which holdfast does not need",
-        ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
         ("operator", "keyring") => "gossip",
         ("coordinate", _) => "network coordinates",
         ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "other datacenters and clusters",
@@ -67,7 +66,7 @@ pub(in crate::api::http) fn at_wrong_port(path: &str) -> Option<HttpReply> {
     let mut words = path.strip_prefix("/v1/")?.split('/');
     let is_consuls = matches!(
         (words.next()?, words.next()),
-        ("kv" | "txn", _)
+        ("kv" | "txn" | "snapshot", _)
             | ("session" | "catalog" | "health", Some(_))
             | ("agent", Some("service" | "services" | "check" | "checks"))
     );

@@ -261,13 +261,17 @@ pub(in crate::api::http) fn error(text: &str, code: ErrorCode) -> HttpReply {
     }
 }
 
-/// Adds the headers of a read. Go's client fails without any of them, also on a 404.
-fn with_meta(mut reply: HttpReply, meta: &QueryMeta) -> HttpReply {
-    reply.headers.extend([
+/// Returns the headers of a read. Go's client fails without any of them, also on a 404.
+pub(crate) fn meta_headers(meta: &QueryMeta) -> [(&'static str, String); 3] {
+    [
         ("X-Consul-Index", meta.index.to_string()),
         ("X-Consul-LastContact", (meta.last_contact.max(0) / 1_000_000).to_string()),
         ("X-Consul-KnownLeader", meta.known_leader.to_string()),
-    ]);
+    ]
+}
+
+fn with_meta(mut reply: HttpReply, meta: &QueryMeta) -> HttpReply {
+    reply.headers.extend(meta_headers(meta));
     reply
 }
 

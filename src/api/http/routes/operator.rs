@@ -6,22 +6,19 @@ use std::net::SocketAddr;
 
 use crate::base::uuid::{UUID_BYTES, is_uuid};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest};
-use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::body::operator::{
     AutopilotConfig, AutopilotSetConfigRequest, RaftPeerByIdRequest, RaftPeerRequest, SchedulerConfiguration,
     SchedulerSetConfigurationRequest, WriteOnly,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::top::TopRequest;
-use crate::wire::methods::{self, RpcMethod};
+use crate::wire::methods;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, empty_reply, refusal};
-use crate::api::http::{Plan, StreamBody, shapes};
-use crate::api::{self, UnknownMethod};
-use crate::wire::msgpack::Msg;
+use crate::api::http::{Plan, shapes, snapshot};
 
 /// Below `/v1/operator`.
 pub(super) static OPERATOR: &[Route] = &[
@@ -169,18 +166,8 @@ pub(super) fn top(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
-        "GET" => {
-            ask.stream(methods::OperatorSnapshotSave, &GenericRequest { query: ask.read()? }, StreamBody::Snapshot)
-        }
-        "PUT" | "POST" => {
-            let method = api::streaming_method(methods::OperatorSnapshotRestore::NAME)
-                .map_err(|UnknownMethod(text)| refusal(500, &text))?;
-            let flag = |name| ask.query.bool(name).map_err(|why| refusal(400, &format!("invalid {name} value: {why}")));
-            let (force, all) = (flag("force")?.unwrap_or(false), flag("all")?.unwrap_or(false));
-            let no_backup = flag("no_backup")?.unwrap_or(false);
-            let argument = SnapshotRestoreRequest { force, all, no_backup, write: ask.write(), ..Default::default() };
-            Ok(Plan::Upload { method, argument: argument.to_bytes() })
-        }
+        "GET" => snapshot::save(ask.read()?),
+        "PUT" | "POST" => snapshot::restore(&ask.query, ask.write()),
         _ => Err(refusal(405, INVALID_METHOD)),
     }
 }

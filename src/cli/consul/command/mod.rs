@@ -7,6 +7,7 @@ mod cluster;
 mod flags;
 mod kv;
 mod local;
+mod snapshot;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -38,7 +39,7 @@ impl Streams<'_> {
 }
 
 /// Consul's other subcommands, each with what to use instead.
-const EQUIVALENTS: [(&str, &str); 14] = [
+const EQUIVALENTS: [(&str, &str); 13] = [
     ("acl", "the routes below /v1/acl/, which holdfast-consul(7) lists"),
     ("catalog", "\"holdfast service list\" or \"holdfast node list\""),
     ("debug", "\"holdfast status\" or \"holdfast doctor\""),
@@ -50,13 +51,14 @@ const EQUIVALENTS: [(&str, &str); 14] = [
     ("monitor", "\"holdfast monitor\""),
     ("operator", "\"holdfast operator raft\" or \"holdfast server health\""),
     ("services", "a file and \"consul reload\", or PUT /v1/agent/service/register"),
-    ("snapshot", "\"holdfast operator snapshot\""),
     ("tls", "\"holdfast tls\""),
     ("watch", "\"holdfast var watch\", or Consul's own program"),
 ];
 
 fn subcommands() -> impl Iterator<Item = &'static Subcommand> {
-    [cluster::SUBCOMMANDS, local::SUBCOMMANDS, kv::SUBCOMMANDS, acl::SUBCOMMANDS].into_iter().flatten()
+    [cluster::SUBCOMMANDS, local::SUBCOMMANDS, kv::SUBCOMMANDS, acl::SUBCOMMANDS, snapshot::SUBCOMMANDS]
+        .into_iter()
+        .flatten()
 }
 
 /// Runs the command with the arguments that follow its name.

@@ -5,6 +5,9 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use holdfast::internal::wire::archive;
+use ring::digest::{SHA256, digest};
+
 use crate::rig::cli::{self, Ran};
 
 use super::*;
@@ -39,9 +42,67 @@ fn a_script_bootstraps_acls_and_uses_keys_until_it_leaves() {
     assert!(!as_root(r#"kv import {"key":"b","value":"c2VjcmV0"}"#).failed(1).contains("c2VjcmV0"));
     assert!(as_root("members").ok().lines().nth(1).unwrap().contains("alive   server"));
     assert_eq!(as_root("members -status=failed").status, Some(2));
-    assert!(as_root("snapshot save a").failed(127).contains("holdfast operator snapshot"));
+    assert!(as_root("monitor").failed(127).contains("holdfast monitor"));
     assert_eq!(as_root("leave").ok(), "Graceful leave complete\n");
     assert!(agent.exit().success());
+}
+
+/// Returns an archive with the files and the metadata that Consul 1.16.4 writes.
+fn archive_of_consul() -> Vec<u8> {
+    let meta = json!({ "Version": 1, "ID": "2-18-1799510400000", "Index": 18, "Term": 2, "Peers": null, "Size": 5 });
+    let mut files =
+        vec![("meta.json".to_owned(), meta.to_string().into_bytes()), ("state.bin".into(), b"state".into())];
+    let sum = |bytes| String::from_iter(digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")));
+    let sums = String::from_iter(files.iter().map(|(name, bytes)| format!("{}  {name}\n", sum(bytes))));
+    files.push(("SHA256SUMS".to_owned(), sums.into_bytes()));
+    archive::pack(&files, 0).unwrap()
+}
+
+#[test]
+fn a_backup_job_saves_a_snapshot_that_rebuilds_a_container() {
+    let (first, second) = (Setup::new(""), Setup::new(""));
+    let acl = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "root" } }"#;
+    let flags = ["-server", "-bootstrap", acl];
+    let run = |agent: &Daemon, line: &str| {
+        ran(consul(Consul::of(agent).address, line).env("CONSUL_HTTP_TOKEN", "root").current_dir(first.folder()))
+    };
+    let old = start(own_address(), first.folder(), &flags);
+    let put = |agent: &Daemon, line: &str| eventually("a write", || (run(agent, line).status == Some(0)).then_some(()));
+    // The archive is larger than any other body that this port takes.
+    let noise: Vec<u8> = (0..100_000_u64).flat_map(|nth| nth.pow(3).to_le_bytes().into_iter().take(4)).collect();
+    fs::write(first.folder().join("noise"), noise).unwrap();
+    for line in ["kv put app/a kept", "kv put b @noise", "kv put c @noise", "kv put d @noise"] {
+        put(&old, line);
+    }
+    assert!(run(&old, "snapshot save -token=anonymous refused.snap").failed(1).contains("403"));
+    assert!(!first.folder().join("refused.snap").exists());
+    let saved = run(&old, "snapshot save -append-filename=dc backup.snap").ok();
+    let index = run(&old, "snapshot inspect -format=json backup-dc1.snap").json()["Meta"]["Index"].clone();
+    assert_eq!(saved, format!("Saved and verified snapshot to index {index}\n"));
+    assert!(run(&old, "snapshot inspect backup-dc1.snap").ok().contains(&format!("\n Index        {index}\n")));
+    let response = Consul::of(&old).with_token("root").get("snapshot?stale");
+    assert_eq!((response.status, response.header("x-consul-knownleader")), (200, Some("true")));
+    drop(old);
+
+    let new = start(own_address(), second.folder(), &flags);
+    put(&new, "kv put app/a replaced");
+    assert!(run(&new, "snapshot restore -token=anonymous backup-dc1.snap").failed(1).contains("403"));
+    let restored = run(&new, "snapshot restore backup-dc1.snap");
+    assert_eq!(restored.out, "Restored snapshot\n", "{restored:?}");
+    assert_eq!(run(&new, "kv get app/a").ok(), "kept\n");
+    let way_back = restored.err.split_once("holdfast operator ").unwrap().1.trim_end().replace("--", "-");
+    run(&new, &way_back).ok();
+    assert_eq!(run(&new, "kv get app/a").ok(), "replaced\n");
+
+    let of_consul = first.folder().join("consul.snap");
+    fs::write(&of_consul, archive_of_consul()).unwrap();
+    let refusal = Consul::of(&new).with_token("root").request("PUT", "snapshot", fs::read(&of_consul).unwrap());
+    assert!(String::from_utf8_lossy(&refusal.body).contains("holdfast consul import"), "{}", refusal.status);
+    for verb in ["restore", "inspect"] {
+        assert!(
+            run(&new, &format!("snapshot {verb} {}", of_consul.display())).failed(1).contains("holdfast consul import")
+        );
+    }
 }
 
 #[test]

@@ -53,6 +53,8 @@ wire_structs! {
     pub struct EnrolResponse {
         /// IDs of the enrolments of other machines that had the name, and that this call has ended.
         replaced: Vec<String> = "Replaced",
+        /// Names of the profiles that have ended with a former server of that name.
+        ended_profiles: Vec<String> = "EndedProfiles",
         ..meta: WriteMeta,
     }
     /// Argument of Holdfast.EnrolmentLeave.
@@ -61,6 +63,8 @@ wire_structs! {
         proof: Bytes = "Sponsorship",
         /// Whether a server leaves even if the others can then survive no failure.
         accepts_risk: bool = "AcceptRisk",
+        /// Whether a server stays if profiles would end with it, so that the caller can ask its user first.
+        spares_profiles: bool = "SpareProfiles",
         ..write: WriteRequest,
     }
     /// Reply of Holdfast.EnrolmentLeave.
@@ -69,6 +73,8 @@ wire_structs! {
         has_left: bool = "Left",
         /// Whether nothing was done, because the caller has to accept the risk first.
         is_risky: bool = "Risky",
+        /// Names of the profiles that end with this server.
+        profiles: Vec<String> = "Profiles",
         /// The RPC addresses of the members before this call.
         servers: Vec<String> = "Servers",
     }
@@ -218,7 +224,7 @@ wire_structs! {
         role: EnrolledRole = "Role",
         /// The holder's name.
         name: String = "Name",
-        /// An agent's node ID, or a server's ID.
+        /// An agent's node ID, a server's ID, or for a profile that ends with a server, the ID of that enrolment.
         machine_id: String = "MachineID",
         /// Accessor of the holder's ACL token.
         accessor_id: String = "AccessorID",

@@ -1,5 +1,6 @@
 //! Clusters that `holdfast init` and `holdfast join` make, each machine in a directory of its own.
 
+mod administrators;
 mod departures;
 mod fleet;
 mod from_consul;

@@ -124,7 +124,9 @@ impl WrittenObjects {
                 named([&new.name, &new.id, &new.join_token]).by(new.role.word())
             }
             Command::EnrolReplacing { enrolment: new, replaces, .. } => {
-                named([&new.name, &new.id, &new.join_token].into_iter().chain(replaces)).by(new.role.word())
+                let profiles = state.profiles_of_servers(replaces).into_iter().map(|row| &row.id);
+                let ended = replaces.iter().chain(profiles);
+                named([&new.name, &new.id, &new.join_token].into_iter().chain(ended)).by(new.role.word())
             }
             Command::EnrolmentTokenReplace { id, join_token, token } => named([id, join_token, &token.accessor_id]),
             Command::JoinTokenAdd { token, .. } => named([token.id()]).by(token.role.word()),
@@ -137,7 +139,11 @@ impl WrittenObjects {
                 let token = Some(join_token).filter(|id| !id.is_empty());
                 named(machines.chain(token).chain(&grant.policies).chain(&grant.roles))
             }
-            Command::EnrolmentRevoke { id } => named([id].into_iter().chain(state.enrolment(id).map(|row| &row.name))),
+            Command::EnrolmentRevoke { id } => {
+                let profiles = state.profiles_of_servers(std::slice::from_ref(id));
+                let profiles = profiles.into_iter().flat_map(|row| [&row.id, &row.name]);
+                named([id].into_iter().chain(state.enrolment(id).map(|row| &row.name)).chain(profiles))
+            }
             _ => return None,
         })
     }

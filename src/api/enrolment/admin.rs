@@ -201,7 +201,10 @@ fn stub(row: &Enrolment, generation: u64, state: &State, ctx: &Ctx) -> Enrolment
         id: row.id.clone(),
         role: row.role,
         name: row.name.clone(),
-        machine_id: row.machine_id.clone(),
+        machine_id: match row.role {
+            EnrolledRole::Profile => state.server_of_profile(row).map(|server| server.id.clone()).unwrap_or_default(),
+            _ => row.machine_id.clone(),
+        },
         accessor_id: row.accessor_id.clone(),
         join_token: row.join_token.clone(),
         expires: row.expires,

@@ -12,7 +12,7 @@ mod names;
 use crate::base::time::format_rfc3339;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
-use crate::state::enrolment::{Authorities, JoinTokenStatus};
+use crate::state::enrolment::{ADMINISTRATOR_PREFIX, Authorities, JoinTokenStatus};
 use crate::state::secret::copies::{Holder, UNENCRYPTED};
 use crate::state::secret::digest_of;
 use crate::wire::body::acl::AclToken;
@@ -85,8 +85,9 @@ pub(super) fn enrol(request: &Call<'_, HoldfastEnrol>, state: &State, ctx: &Ctx)
     let id = requesting_key(&args.signing_request.0).map(|key| enrolment_id(&key));
     let is_known = id.as_ref().is_some_and(|id| state.enrolment(id).is_some());
     let join_token = state.join_token(&join_token::digest_of(&args.join_secret));
+    let mut sponsor = None;
     if args.join_secret.is_empty() {
-        authorize_profile(&args, id.as_deref().unwrap_or_default(), state, ctx)?;
+        sponsor = authorize_profile(&args, id.as_deref().unwrap_or_default(), state, ctx)?;
     } else if !is_known {
         own_authorities(state, ctx)?;
         // A machine's profile comes after its agent, which may have used the token up.
@@ -128,6 +129,11 @@ pub(super) fn enrol(request: &Call<'_, HoldfastEnrol>, state: &State, ctx: &Ctx)
         }
         (new.machine_id, new.node_digest) = (args.node_id.clone(), digest_of(&args.node_secret).to_string());
     }
+    if role == EnrolledRole::Profile {
+        // Without an owner, this name would make it count as the profile of a server.
+        let own = new.name.starts_with(ADMINISTRATOR_PREFIX).then(|| new.id.clone());
+        new.machine_id = sponsor.or(own).unwrap_or_default();
+    }
     state.check_new_key(&new, now).map_err(|why| coded(409, why))?;
     let former_key = sponsor_of(&args.sponsorship.0, &new.id);
     let replaces = names::claim(&new, former_key.as_deref(), state, ctx)?;
@@ -158,13 +164,29 @@ fn propose_enrolment(
         Some(*id) != former_key.as_ref() && state.enrolment(id).is_some_and(|row| !row.has_node_of(&new))
     };
     let replaced: Vec<String> = replaces.iter().filter(is_other_machine).cloned().collect();
+    let ended_profiles = ending_profiles(&replaces, state);
     let (enrolment, token) = (Box::new(new), token.map(Box::new));
     let command = Command::EnrolReplacing { enrolment, token, replaces };
-    if replaced.is_empty() {
+    if replaced.is_empty() && ended_profiles.is_empty() {
         return Ok(Outcome::Propose { command, finish: Finish::WriteMeta });
     }
-    let reply = EnrolResponse { replaced, meta: WriteMeta { index: state.enrolments_index().0 } };
+    let reply = EnrolResponse { replaced, ended_profiles, meta: WriteMeta { index: state.enrolments_index().0 } };
     Ok(Outcome::Propose { command, finish: Finish::Decided(ReplyResult::Body(reply.to_shared())) })
+}
+
+/// Returns the names of the profiles that end with these enrolments.
+fn ending_profiles(ids: &[String], state: &State) -> Vec<String> {
+    state.profiles_of_servers(ids).into_iter().map(|row| row.name.clone()).collect()
+}
+
+/// Returns the revocations of the profiles whose server a write revokes or replaces. They precede the write in the log.
+pub(crate) fn profile_revocations(write: &Command, state: &State) -> Vec<Command> {
+    let ended = match write {
+        Command::EnrolmentRevoke { id } => std::slice::from_ref(id),
+        Command::EnrolReplacing { replaces, .. } => replaces,
+        _ => return Vec::new(),
+    };
+    state.profiles_of_servers(ended).into_iter().map(|row| Command::EnrolmentRevoke { id: row.id.clone() }).collect()
 }
 
 /// Gives an enrolled agent a new ACL token with the permissions of a join token. Its key alone never gets it one, since
@@ -186,13 +208,14 @@ fn replace_token(
 }
 
 /// Admits a profile for the key `id` if the caller has a management token, or if a server's key has asked for it.
-fn authorize_profile(args: &EnrolRequest, id: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+/// Returns the ID of that server's enrolment.
+fn authorize_profile(args: &EnrolRequest, id: &str, state: &State, ctx: &Ctx) -> Result<Option<String>, HandlerError> {
     if args.sponsorship.0.is_empty() {
-        return access(&args.write.auth_token, state, ctx)?.require_management();
+        return access(&args.write.auth_token, state, ctx)?.require_management().map(|()| None);
     }
     let sponsor = sponsor_of(&args.sponsorship.0, id).ok_or(DENIED)?;
     let sponsor = state.enrolment_in_force(&sponsor).map_err(|why| stored(&why))?;
-    if sponsor.role == EnrolledRole::Server { Ok(()) } else { Err(DENIED) }
+    if sponsor.role == EnrolledRole::Server { Ok(Some(sponsor.id.clone())) } else { Err(DENIED) }
 }
 
 /// Returns the ACL token of a new agent or profile. Only a profile can have a management token.

@@ -1,5 +1,6 @@
 //! The rules of enrolment: what a join token, a key and a certificate can and cannot get.
 
+mod administrators;
 mod grants;
 mod names;
 

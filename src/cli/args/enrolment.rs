@@ -38,7 +38,7 @@ pub(crate) struct LeaveArgs {
     /// The directory that was given to "init" or "join"
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Do not ask, even if the other servers can then survive no failure
+    /// Do not ask, even if profiles end or the other servers can then survive no failure
     #[arg(long)]
     pub yes: bool,
 }
@@ -197,7 +197,7 @@ pub(crate) struct RevokedAgents {
     /// Select the agents that have not been heard for this time
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub unseen: Option<Duration>,
-    /// Revoke the selected agents without asking
+    /// Revoke the selected agents, or a server with its profiles, without asking
     #[arg(long)]
     pub yes: bool,
 }

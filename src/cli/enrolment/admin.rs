@@ -178,7 +178,11 @@ pub(in crate::cli) fn enrolment(
         EnrolmentCommand::Grant(args) => agents::grant(context, out, args),
         EnrolmentCommand::Revoke { name, agents } => {
             let is_one = agents.more.is_empty() && agents.join_token.is_none() && agents.unseen.is_none();
-            if is_one { revoke::run(context, out, name) } else { agents::revoke(context, out, name, agents) }
+            if is_one {
+                revoke::run(context, out, name, agents.yes)
+            } else {
+                agents::revoke(context, out, name, agents)
+            }
         }
     }
 }

@@ -11,10 +11,12 @@ use crate::cli::operator::keyring::recovery_key;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::backup::Backup;
+use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::found::{Bootstrap, JOIN_TOKEN_SECS, found};
+use crate::server::io::RenewalErrorKind;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::certificate::server_hosts;
-use crate::wire::enrolment::JoinTokenRequest;
+use crate::wire::enrolment::{JoinTokenRequest, RenewRequest};
 use crate::wire::entry::enrolment::EnrolledRole::{Agent, Server};
 use crate::wire::join_token::JoinToken;
 use crate::wire::methods::{self};
@@ -22,7 +24,7 @@ use crate::wire::methods::{self};
 use super::machine::{Machine, Plan};
 use super::profile::{self, Profile};
 use super::rebuild::{check_cluster_is_gone, keep_revocations, read_backup};
-use super::{admin, lifetime_secs, profile_use, quorum, wait_for};
+use super::{admin, administrators, lifetime_secs, profile_use, quorum, wait_for};
 
 /// Runs `init`.
 ///
@@ -74,6 +76,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
         backup,
     };
     let founded = machine.as_user(|| found(bootstrap))?;
+    administrators::report(&founded.ended_profiles);
     machine.install(&founded.server, None)?;
     let (credentials, token) = founded.administrator;
     let profile = Profile::new(credentials, token, Some(machine.enrolment_dir.clone()));
@@ -135,6 +138,14 @@ fn repeat(
     if command.is_some() && (has_changed || !machine.is_running()) {
         let head = format!("{head} Once it runs with this configuration, repeat this command for join tokens.");
         return print(context, out, (&head, has_changed), (machine, plan, &file), command.as_deref(), (&[], None));
+    }
+    // The profile of a revoked server has ended too, and its error would advise another one from this machine.
+    let client = EnrolmentClient::trusting(&held, &held.record.servers).map_err(Failure::Other)?;
+    if client
+        .renew(&mut held.clone(), RenewRequest::default())
+        .is_err_and(|it| it.kind == RenewalErrorKind::NotEnrolled)
+    {
+        return Err(Failure::Other(NO_MEMBER.to_owned()));
     }
     let profile = match Profile::read(&file)?.filter(|profile| profile.is_of(machine)) {
         Some(profile) => profile,

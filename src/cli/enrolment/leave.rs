@@ -12,10 +12,10 @@ use crate::console::log_line;
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::Credentials;
 use crate::server::io::RenewalErrorKind;
-use crate::wire::enrolment::LeaveResponse;
+use crate::wire::enrolment::{LeaveRequest, LeaveResponse};
 
 use super::machine::Machine;
-use super::{explained, wait_for};
+use super::{administrators, explained, wait_for};
 
 const REVOKE: &str = "if the servers are gone, use \"holdfast enrolment revoke\" and stop the unit";
 
@@ -49,27 +49,37 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &LeaveAr
 fn end_enrolment(machine: &Machine, held: &Credentials, yes: bool, servers: &mut Vec<String>) -> Result<(), Failure> {
     let own = machine.advertised().filter(|_| machine.is_server);
     let known: Vec<_> = own.iter().chain(&held.record.servers).chain(machine.configured_servers()).cloned().collect();
-    let mut step = |accepts_risk: bool| {
+    let mut step = |request: &LeaveRequest| {
         let client = EnrolmentClient::trusting(held, if servers.is_empty() { &known } else { servers })?;
-        let reply = client.leave(held, accepts_risk)?;
+        let reply = client.leave(held, request.clone())?;
         *servers = reply.servers.iter().filter(|address| own.as_ref() != Some(*address)).cloned().collect();
         Ok(reply)
     };
-    let mut finish = |accepts_risk: bool| -> Result<LeaveResponse, Failure> {
+    let mut finish = |accepts_risk: bool, spares_profiles: bool| -> Result<LeaveResponse, Failure> {
+        let request = LeaveRequest { accepts_risk, spares_profiles, ..LeaveRequest::default() };
         // The leader may change meanwhile, or be busy with another member.
         let is_final = |result: &Result<LeaveResponse, crate::server::io::RenewalError>| match result {
-            Ok(reply) => reply.has_left || reply.is_risky,
+            Ok(reply) => reply.has_left || reply.is_risky || (spares_profiles && !reply.profiles.is_empty()),
             Err(error) => error.kind != RenewalErrorKind::Failed,
         };
-        let result = wait_for(|| Some(step(accepts_risk)).filter(is_final)).unwrap_or_else(|| step(accepts_risk));
+        let result = wait_for(|| Some(step(&request)).filter(is_final)).unwrap_or_else(|| step(&request));
         result.map_err(|error| explained(&error, REVOKE))
     };
-    let mut reply = finish(yes)?;
+    let asks = administrators::asks(yes);
+    let mut reply = finish(yes, asks)?;
+    if asks && !reply.has_left && !reply.profiles.is_empty() {
+        administrators::confirm(&reply.profiles, false)?;
+        reply = finish(false, false)?;
+    }
     if reply.is_risky {
         confirm("Leave", "a cluster that could then survive no failure of a server", "changed")?;
-        reply = finish(true)?;
+        reply = finish(true, false)?;
     }
-    if reply.has_left { Ok(()) } else { Err(Failure::Other("the server has not left in time; try again".to_owned())) }
+    if !reply.has_left {
+        return Err(Failure::Other("the server has not left in time; try again".to_owned()));
+    }
+    administrators::report(&reply.profiles);
+    Ok(())
 }
 
 fn advise(machine: &Machine) {
@@ -78,8 +88,7 @@ fn advise(machine: &Machine) {
     }
     if machine.is_server {
         log_line(&format!(
-            "{} still has the cluster's data and keys, and root's profile works until you revoke it; see \"Remove a \
-             machine\" in holdfast-cluster(7)",
+            "{} still has the cluster's data and keys; see \"Remove a machine\" in holdfast-cluster(7)",
             shell_path(&machine.data_dir)
         ));
     }

@@ -1,6 +1,7 @@
 //! The commands of a cluster that has its own CA: `init`, `join`, `leave`, `join-token`, `enrolment`, `ca` and `profile`.
 
 pub(super) mod admin;
+mod administrators;
 mod agent_settings;
 mod agents;
 mod config_file;

@@ -24,6 +24,7 @@ use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::{Credentials, Record, parse, read_text};
 use crate::edge::storage::files::make_private_folder;
 use crate::edge::sys::{clock, entropy};
+use crate::state::enrolment::ADMINISTRATOR_PREFIX;
 use crate::wire::certificate::{new_key, sponsorship};
 use crate::wire::enrolment::EnrolRequest;
 use crate::wire::entry::enrolment::EnrolledRole;
@@ -81,7 +82,7 @@ pub(super) fn file_for(machine: &Machine, dir: Option<&Path>) -> Result<PathBuf,
 
 /// Returns the name of the administrator's profile on a server.
 pub(super) fn administrator(server: &str) -> String {
-    format!("admin@{server}")
+    format!("{ADMINISTRATOR_PREFIX}{server}")
 }
 
 impl Profile {

@@ -18,7 +18,7 @@ use crate::wire::enrolment::{ConsistentRequest, EnrolmentStub, JoinTokenListResp
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::methods::{self, Unary};
 
-use super::{admin, profile_use, wait_for};
+use super::{admin, administrators, profile_use, wait_for};
 
 /// The advice after a server's enrolment has been revoked.
 pub(super) const SERVER_KNEW: &str = "\
@@ -90,11 +90,11 @@ impl Wanted<'_> {
     }
 }
 
-/// Revokes the enrolments that `argument` names. A repetition succeeds too.
+/// Revokes the enrolments that `argument` names, and with a server its profiles. A repetition succeeds too.
 ///
 /// # Errors
-/// A call fails, or no enrolment has the name.
-pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) -> Result<Exit, Failure> {
+/// A call fails, no enrolment has the name, or the user declines.
+pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str, yes: bool) -> Result<Exit, Failure> {
     let wanted = Wanted::parse(argument);
     // This call has no token, since any server may get it.
     let enrolment = wanted.id_start().filter(|_| wanted.allows(EnrolledRole::Server)).unwrap_or_default().to_owned();
@@ -120,23 +120,41 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &members));
     // The caller can revoke nothing after its own profile.
     let own = read(context, methods::AclWhoAmI)?.identity.and_then(|it| it.acl_token);
-    rows.sort_by_key(|row| own.as_ref().is_some_and(|token| token.accessor_id == row.accessor_id));
+    let own = own.and_then(|token| all.iter().find(|row| row.accessor_id == token.accessor_id));
+    let ends_own = |row: &EnrolmentStub| own.is_some_and(|own| own.id == row.id || is_profile_of(own, row));
+    rows.sort_by_key(|row| ends_own(row));
+    let ends_too = |other: &&EnrolmentStub| !other.is_revoked && rows.iter().any(|row| is_profile_of(other, row));
+    let profiles: Vec<&EnrolmentStub> = all.iter().filter(ends_too).collect();
+    let names: Vec<String> = profiles.iter().map(|row| row.name.clone()).collect();
+    if !profiles.is_empty() && administrators::asks(yes) {
+        administrators::confirm(&names, profiles.iter().any(|row| ends_own(row)))?;
+    }
+    rows.extend(profiles);
     let tokens = read(context, methods::JoinTokenList);
 
-    let mut index = 0;
+    let (mut index, mut has_access) = (0, true);
     for row in &rows {
-        index = revoke(context, row)?;
+        // The profiles that follow the caller's server have ended with it.
+        if has_access {
+            index = revoke(context, row)?;
+            has_access = !ends_own(row);
+        }
         if !context.json {
             context.done(out, &format!("Revoked {}", row.role.word()), &row.name, index)?;
         }
     }
     servers.iter().for_each(|server| profile_use::forget_server(context, &server.address));
+    administrators::report(&names);
     advise(&rows, &tokens.unwrap_or_default());
     if context.json {
         let revoked: Vec<_> = rows.iter().map(|row| json!({ "id": row.id, "role": row.role.word() })).collect();
         return context.print(out, &json!({ "name": rows[0].name, "index": index, "revoked": revoked }), "");
     }
     Ok(Exit::Done)
+}
+
+fn is_profile_of(profile: &EnrolmentStub, server: &EnrolmentStub) -> bool {
+    profile.role == EnrolledRole::Profile && profile.machine_id == server.id
 }
 
 fn anonymous(context: &Context) -> QueryOptions {

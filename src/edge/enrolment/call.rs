@@ -222,12 +222,8 @@ impl EnrolmentClient {
     ///
     /// # Errors
     /// No server has taken it.
-    pub(crate) fn leave(&self, held: &Credentials, accepts_risk: bool) -> Result<LeaveResponse, RenewalError> {
-        let mut request = LeaveRequest {
-            proof: Bytes(sponsorship(&held.key, methods::EnrolmentLeave::NAME)?),
-            accepts_risk,
-            ..Default::default()
-        };
+    pub(crate) fn leave(&self, held: &Credentials, mut request: LeaveRequest) -> Result<LeaveResponse, RenewalError> {
+        request.proof = Bytes(sponsorship(&held.key, methods::EnrolmentLeave::NAME)?);
         request.write.region.clone_from(&held.record.region);
         self.ask_each(|address| self.call(address, methods::EnrolmentLeave, &request).map_err(|(error, _)| error))
     }

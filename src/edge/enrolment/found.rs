@@ -65,6 +65,8 @@ pub(crate) struct Founded {
     /// Two tokens for one server each, and one for any number of agents.
     pub(crate) join_tokens: Vec<JoinToken>,
     pub(crate) recovery_key: RecoveryKey,
+    /// Names of the backup's profiles that have ended with a revoked or replaced server.
+    pub(crate) ended_profiles: Vec<String>,
 }
 
 /// A state to which commands are applied directly.
@@ -171,7 +173,10 @@ pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
     let (role, name) = (EnrolledRole::Server, bootstrap.name.to_owned());
     let row = Enrolment { role, name, machine_id: server_id.clone(), ..Enrolment::default() };
     let server = new.enrol((row, None), &bootstrap, &keyring)?;
-    let administrator = enrol_administrator(&mut new, &bootstrap, &keyring)?;
+    let outlived = new.state.enrolments().filter(|row| new.state.has_outlived_server(row));
+    let (ended, ended_profiles): (Vec<_>, Vec<_>) = outlived.map(|row| (row.id.clone(), row.name.clone())).unzip();
+    ended.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
+    let administrator = enrol_administrator(&mut new, server.id()?, &bootstrap, &keyring)?;
     let roles = [EnrolledRole::Server, EnrolledRole::Server, EnrolledRole::Agent];
     let join_tokens =
         roles.into_iter().map(|role| add_join_token(&mut new, role, &server)).collect::<Result<_, _>>()?;
@@ -183,11 +188,13 @@ pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
     persisted.map_err(|error| unusable("writing the log in", data_dir, &std::io::Error::other(error.to_string())))?;
     let meta = SnapshotMeta { index, term: TERM, voters: vec![replica_id(&server_id)], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &new.state)?;
-    Ok(Founded { server, administrator, join_tokens, recovery_key })
+    Ok(Founded { server, administrator, join_tokens, recovery_key, ended_profiles })
 }
 
+/// Enrols the profile of the server whose enrolment has the ID `server`.
 fn enrol_administrator(
     new: &mut Builder,
+    server: String,
     bootstrap: &Bootstrap<'_>,
     keyring: &Keyring,
 ) -> Result<(Credentials, String), String> {
@@ -200,7 +207,7 @@ fn enrol_administrator(
         create_time: go_time(new.now.unix_nanos()),
         ..AclToken::default()
     };
-    let row = Enrolment { name, accessor_id: token.accessor_id.clone(), ..Enrolment::default() };
+    let row = Enrolment { name, machine_id: server, accessor_id: token.accessor_id.clone(), ..Enrolment::default() };
     let is_first = new.state.acl_bootstrap_index().0 == 0;
     if is_first {
         new.apply(Command::AclBootstrap { token: Box::new(token.clone()), reset_index: 0 })?;

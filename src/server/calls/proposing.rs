@@ -7,6 +7,7 @@ use log::Level;
 use crate::api::Ctx;
 use crate::api::audit::{WrittenObjects, written_ids};
 use crate::api::auth::stored::for_log;
+use crate::api::enrolment::profile_revocations;
 use crate::api::operator::recovery_key;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::base::id::CallId;
@@ -117,6 +118,9 @@ pub(in crate::server) fn propose_prerequisites(
         }
         // No crash may come between the removal of a key and its record.
         writes.propose_own(Command::KeysRetire { key_ids: vec![key_id.clone()] }, OwnProposal::Other);
+    }
+    for revocation in profile_revocations(write, state) {
+        writes.propose_own(revocation, OwnProposal::Other);
     }
     if state.needs_fence_exemption(write) {
         writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);

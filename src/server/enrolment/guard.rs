@@ -1,4 +1,6 @@
-//! Guards a server against callers that enrol or were revoked, and removes the nodes of ended enrolments.
+//! Guards a server against callers that enrol or were revoked, and removes what ended enrolments have left.
+
+use log::Level;
 
 use crate::api::auth::certificates::Role;
 use crate::api::methods::Row;
@@ -55,9 +57,14 @@ impl Enrolled {
         if !cx.leader.serves() {
             return self.scan = Default::default();
         }
-        let node_ids = self.scan.step(&cx.current_state.load(), cx.ctx.wall);
-        if !node_ids.is_empty() {
-            cx.writes.propose_own(Command::NodeDeregister { node_ids }, OwnProposal::Other);
+        let found = self.scan.step(&cx.current_state.load(), cx.ctx.wall);
+        if !found.nodes.is_empty() {
+            cx.writes.propose_own(Command::NodeDeregister { node_ids: found.nodes }, OwnProposal::Other);
+        }
+        for row in found.profiles {
+            let text = format!("revoking the profile of a revoked server: id={:?} name={:?}", row.id, row.name);
+            cx.outputs.log(Level::Warn, text);
+            cx.writes.propose_own(Command::EnrolmentRevoke { id: row.id }, OwnProposal::Other);
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The leader's walk over the enrolments, a part at a time. It counts the certificates that near their end, and finds
-//! the nodes of revoked agents that a restore has brought back.
+//! what has outlived a revocation: the nodes that a restore has brought back, and the profiles of servers that an earlier
+//! version has revoked, or that were made during the revocation.
 
 use crate::base::health::{Condition, Severity};
 use crate::base::time::WallTime;
 use crate::state::State;
 use crate::wire::certificate::Validity;
+use crate::wire::entry::enrolment::Enrolment;
 
 /// Number of enrolments that one step examines.
 const STEP_ROWS: usize = 5_000;
@@ -18,6 +20,15 @@ struct Overdue {
     unused: usize,
 }
 
+/// What a step has found of revoked machines.
+#[derive(Debug, Default, PartialEq)]
+pub(in crate::server) struct Leftovers {
+    /// IDs of the nodes to remove.
+    pub(super) nodes: Vec<String>,
+    /// The profiles to revoke.
+    pub(super) profiles: Vec<Enrolment>,
+}
+
 /// The position of the walk, and its counts.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Scan {
@@ -29,25 +40,26 @@ pub(in crate::server) struct Scan {
 }
 
 impl Scan {
-    /// Examines the next enrolments. Returns the nodes to remove.
-    pub(in crate::server) fn step(&mut self, state: &State, wall: WallTime) -> Vec<String> {
+    /// Examines the next enrolments.
+    pub(in crate::server) fn step(&mut self, state: &State, wall: WallTime) -> Leftovers {
         let lifetime = state.authorities().map_or(0, |present| present.lifetime_secs);
         let is_overdue =
             |ends: i64| ends > 0 && wall.unix_seconds() >= Validity { begins: ends - lifetime, ends }.warning_time();
-        let (mut rows, mut revoked) = (state.enrolments_from(&self.next_id), Vec::new());
+        let (mut rows, mut found) = (state.enrolments_from(&self.next_id), Leftovers::default());
         for row in rows.by_ref().take(STEP_ROWS) {
             if is_overdue(row.expires) && row.revoked_at.is_none() && !row.is_machine_profile() {
                 let is_running = state.runs_agent(row);
                 self.counted.running += usize::from(is_running);
                 self.counted.unused += usize::from(!is_running && wall.unix_seconds() < row.expires);
             }
-            revoked.extend(state.has_revoked_node(row).then(|| row.machine_id.clone()));
+            found.nodes.extend(state.has_revoked_node(row).then(|| row.machine_id.clone()));
+            found.profiles.extend(state.has_outlived_server(row).then(|| row.clone()));
         }
         self.next_id = rows.next().map(|row| row.id.clone()).unwrap_or_default();
         if self.next_id.is_empty() {
             self.overdue = std::mem::take(&mut self.counted);
         }
-        revoked
+        found
     }
 
     pub(in crate::server) fn condition(&self) -> Option<Condition> {
@@ -82,7 +94,7 @@ mod tests {
             let (state, mut scan) = (with_agent(is_running), Scan::default());
             for (left, is_reported) in [(101, false), (100, true), (0, is_running), (600, false)] {
                 let wall = WallTime::from_unix_nanos((AGENT_EXPIRES - left) * 1_000_000_000);
-                assert!(scan.step(&state, wall).is_empty());
+                assert_eq!(scan.step(&state, wall), Leftovers::default());
                 let severity = if is_running { Severity::Degraded } else { Severity::Notice };
                 assert_eq!(scan.condition().map(|it| it.severity), is_reported.then_some(severity), "{left}");
             }

@@ -9,6 +9,7 @@
 //!
 //! **Invariant:** the CA's key is a digest here, and its copy is encrypted under the key ring.
 
+mod administrators;
 mod admission;
 mod departures;
 pub(super) mod details;
@@ -29,6 +30,7 @@ use crate::wire::certificate::inspect_first;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use crate::wire_structs;
 
+pub(crate) use self::administrators::ADMINISTRATOR_PREFIX;
 pub(crate) use self::admission::{JoinTokenStatus, common_name};
 use self::details::DetailTables;
 pub(crate) use self::grants::machine_accessor;

@@ -84,7 +84,8 @@ wire_structs! {
         /// The holder's name.
         name: String = "n",
         /// An agent's node ID, the server ID that a server last reported, or for a machine's profile the ID of the
-        /// agent's enrolment.
+        /// agent's enrolment. A server's profile has the ID of the server's enrolment. Any other profile that is named
+        /// like one has its own ID.
         machine_id: String = "m",
         /// Digest of the SecretID of an agent's node.
         node_digest: String = "s",

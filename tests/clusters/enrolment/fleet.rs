@@ -66,7 +66,7 @@ impl Machine {
         &self.process.as_ref().unwrap().err
     }
 
-    fn port(&self, above: u16) -> SocketAddr {
+    pub fn port(&self, above: u16) -> SocketAddr {
         SocketAddr::new(self.rpc.ip(), self.rpc.port() + above)
     }
 
@@ -156,6 +156,31 @@ impl Fleet {
             machine.log().until("node registered");
         }
         machine
+    }
+
+    /// Creates a profile, and returns its user.
+    #[track_caller]
+    pub fn colleague(&self, name: &str, options: &[&str]) -> Fleet {
+        let colleague = Fleet::default();
+        std::fs::create_dir(colleague.profile.parent().unwrap()).unwrap();
+        self.ok(&[&["profile", "create", "--out", colleague.profile.to_str().unwrap(), name], options].concat());
+        colleague
+    }
+
+    /// Gives the operator a profile that outlasts the first server.
+    #[track_caller]
+    pub fn become_independent(&self) {
+        std::fs::copy(&self.colleague("operator", &["--admin"]).profile, &self.profile).unwrap();
+    }
+
+    /// Asserts that the profile reads nothing, until a server has told it why. A revoked server is the last to know.
+    #[track_caller]
+    pub fn assert_revoked(&self) {
+        until("the reason", || {
+            let ran = self.holdfast(&["var", "list"]);
+            assert_ne!(ran.status, Some(0), "a revoked profile reads: {ran:?}");
+            require(ran.status == Some(1) && ran.err.contains("revoked"), ran)
+        });
     }
 
     pub fn cli(&self) -> Command {

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Runs `holdfast leave` as somebody without a profile.
-fn leave(machine: &Machine, options: &[&str]) -> Ran {
+pub fn leave(machine: &Machine, options: &[&str]) -> Ran {
     let mut command = Fleet::default().cli();
     Ran::of(command.args(["leave", "--dir"]).arg(machine.dir()).args(options).output().unwrap())
 }
@@ -40,6 +40,7 @@ fn an_agent_leaves_with_its_own_key_and_the_last_server_stays() {
 fn servers_leave_one_after_another_and_the_leader_hands_over_first() {
     let (fleet, [mut hf1, mut hf2, _hf3]) = Fleet::of_three(&[]);
     fleet.until_voters(3);
+    fleet.become_independent();
     fleet.ok(&["var", "put", "kept", "k=v"]);
     assert!(leave(&hf1, &[]).failed(2).contains("survive no failure"));
     fleet.until_voters(3);

@@ -53,6 +53,7 @@ fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
     for options in [&[][..], &["--compromised"]] {
         let (fleet, mut hf1) = Fleet::init(&["--region", "eu"]);
         let older = back_up(&fleet, &hf1);
+        fleet.colleague("ann", &["--admin"]);
         fleet.ok(&[&["ca", "rotate"], options].concat());
         let web = fleet.join("web", &fleet.token(&["--agent"]));
         for (is_older, (_kept, [snapshot, key_ring])) in [(true, older), (false, back_up(&fleet, &hf1))] {
@@ -70,7 +71,7 @@ fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
         hf1.start();
         web.register("after", 200);
         web.until_found("after");
-        assert!(fleet.enrolments().iter().all(|row| row["name"] != "admin@hf1" || row["status"] == "valid"));
+        assert_eq!(fleet.status_of("ann"), "valid");
     }
 }
 

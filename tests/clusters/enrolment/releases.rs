@@ -132,6 +132,25 @@ fn upgrade(machine: &mut Machine) {
     machine.start();
 }
 
+#[test]
+#[ignore = "needs an earlier release"]
+fn the_profile_of_a_server_that_was_revoked_before_the_upgrade_ends() {
+    let (release, fleet, root, hf2) = (&released::latest(), Fleet::default(), Fleet::default(), Machine::new("hf2"));
+    let (mut hf1, made) = released_machine(release, &fleet, "hf1", &["init"]);
+    hf1.log().until(SERVING);
+    let run = |user: &Fleet, line: &[&str]| {
+        let ran = Ran::of(released_cli(release, user).args(line).output().unwrap());
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+    };
+    let (address, dir, token) = (hf2.rpc.to_string(), hf2.dir().to_str().unwrap(), made["server_tokens"][0].as_str());
+    run(&fleet, &["join", "--name", "hf2", "--advertise", &address, "--dir", dir, token.unwrap()]);
+    run(&root, &["profile", "admin", "--dir", dir]);
+    run(&fleet, &["enrolment", "revoke", "hf2"]);
+    upgrade(&mut hf1);
+    until("the revocation", || require(fleet.status_of("admin@hf2") == "revoked", hf1.log().lines()));
+    root.assert_revoked();
+}
+
 // R6.19
 #[test]
 #[ignore = "needs an earlier release"]
@@ -144,6 +163,9 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
     let mut servers = [hf1, join("hf2", &made["server_tokens"][0]), join("hf3", &made["server_tokens"][1])];
     let mut web = join("web", &made["agent_token"]);
     fleet.until_voters(3);
+    let root = Fleet::default();
+    let made_there = released_cli(release, &root).args(["profile", "admin", "--dir"]).arg(servers[2].dir()).output();
+    assert_eq!(made_there.unwrap().status.code(), Some(0));
 
     // Asserts that both versions of the CLI can write, and that the agent can publish and resolve a service.
     let assert_all_work = |web: &Machine, step: &str| {
@@ -190,4 +212,8 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
         assert_eq!(ran.status, Some(0), "{ran:?}");
     }
     assert_eq!(ids(), before, "a repeated join keeps the release's enrolment");
+
+    root.ok(&["var", "get", "upgraded"]);
+    assert!(fleet.ok(&["enrolment", "revoke", "hf3"]).contains("admin@hf3"));
+    root.assert_revoked();
 }

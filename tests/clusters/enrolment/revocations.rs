@@ -21,6 +21,7 @@ fn calling(fleet: &Fleet, server: &Machine, line: &[&str]) -> Command {
 fn a_revoked_server_gets_no_call_and_serves_only_its_health() {
     let (fleet, [mut hf1, mut hf2, mut hf3]) = Fleet::of_three(&[]);
     fleet.until_voters(3);
+    fleet.become_independent();
     fleet.ok(&["var", "put", "secret", "k=v"]);
     let read =
         |server: &Machine| Ran::of(calling(&fleet, server, &["var", "get", "--stale", "secret"]).output().unwrap());

@@ -9,9 +9,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::enrolment::explained;
 use crate::cli::enrolment::machine::remove;
 use crate::cli::enrolment::profile::Profile;
+use crate::cli::enrolment::{administrators, explained};
 use crate::cli::{Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::call::{Anchor, EnrolmentClient};
@@ -106,12 +106,14 @@ impl Join<'_> {
         };
         let client = pinned(token, &servers)?;
         let result = self.retry(|| {
-            for id in client.enrol_key(&new, request.clone())?.replaced {
+            let reply = client.enrol_key(&new, request.clone())?;
+            for id in reply.replaced {
                 let (role, name, id) = (token.role.word(), &plan.name, output::clean(&id));
                 log_line(&format!(
                     "this machine replaces another {role} called {name}, whose enrolment {id} has ended"
                 ));
             }
+            administrators::report(&reply.ended_profiles);
             client.renew(&mut new, RenewRequest::default())
         });
         if let Err(error) = result {

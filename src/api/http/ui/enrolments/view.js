@@ -70,7 +70,8 @@ function revokeEnrolment(one) {
 	const isOwn = [one.AccessorID, one.MachineProfile?.AccessorID].includes(session.accessor);
 	return ask({
 		title: `Revoke the ${one.Role} ${one.Name}?`, danger: true, action: 'Revoke',
-		text: `Its access ends at once, and this cannot be undone. ${one.Role === 'profile' ? 'Its user needs a new profile.' : 'To return, the machine must join again.'}`,
+		text: `Its access ends at once, and this cannot be undone. ${one.Role === 'profile' ? 'Its user needs a new profile.' : 'To return, the machine must join again.'}`
+			+ (one.Role === 'server' ? ` Its profiles admin@${one.Name} end too; "holdfast profile admin" makes another on any other server.` : ''),
 		body: isOwn && h('p', { class: 'hint' }, 'You are signed in with its token, and will lose your own access.'),
 		send: () => call('DELETE', `/v1/holdfast/enrolment/${encodeURIComponent(one.ID)}`),
 	});

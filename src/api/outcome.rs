@@ -45,6 +45,8 @@ pub enum Outcome {
     /// Generate a key and store it on disk, then continue with [`super::finish`], with the key's ID in place of
     /// [`super::Resolved::result`]. The server proposes [`Command::SigningKeyAdd`] for the key.
     MakeKey {
+        /// Whether the key's entry also replaces the recovery key, and begins a full rotation.
+        replaces_recovery_key: bool,
         /// The continuation that builds the reply.
         finish: Finish,
     },

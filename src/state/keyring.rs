@@ -11,6 +11,7 @@ use crate::state::section::{NomadRows, Section, tag};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::keyring::RootKeyMeta;
+use crate::wire::entry::key::RootKey;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded, owned};
 
 /// Bytes of a raw Ed25519 public key.
@@ -58,6 +59,12 @@ impl SigningKey {
             state: state.to_owned(),
             publish_time: 0,
         }
+    }
+}
+
+impl From<&RootKey> for SigningKey {
+    fn from(key: &RootKey) -> SigningKey {
+        SigningKey::new(&key.key_id, &key.public_key.0, key.create_time, key.rekey)
     }
 }
 

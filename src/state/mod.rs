@@ -290,15 +290,13 @@ impl State {
             Command::SigningKeyAdd { key_id, public_key, create_time } => {
                 self.signing_keys.add(at.index, SigningKey::new(key_id, public_key, *create_time, false))
             }
-            Command::RootKeyAdd(key) => {
-                let key = SigningKey::new(&key.key_id, &key.public_key.0, key.create_time, key.rekey);
-                self.signing_keys.add(at.index, key)
-            }
+            Command::RootKeyAdd(key) => self.signing_keys.add(at.index, key.into()),
             Command::RootKeyDelete { key_id } => {
                 let is_used = self.is_key_used(key_id);
                 self.signing_keys.delete(at.index, key_id, is_used)
             }
             Command::RecoveryKeySet { record, replaces } => self.recovery.set(at.index, record, replaces),
+            Command::RecoveryKeyReplace { key, record } => self.replace_recovery_key(at.index, key, record),
             Command::KeysRetire { key_ids } => self.retired_keys.add(at.index, key_ids),
 
             Command::VarApply(body) => self.apply_unversioned(at, &body.ops),

@@ -6,7 +6,7 @@ use crate::base::id::Index;
 use crate::state::section::{Section, tag};
 use crate::state::{Applied, State, refused};
 use crate::wire::entry::CommandTag;
-use crate::wire::entry::key::RecoveryRecord;
+use crate::wire::entry::key::{RecoveryRecord, RootKey};
 use crate::wire::msgpack::Msg;
 
 #[derive(Clone, Debug, Default)]
@@ -21,17 +21,30 @@ impl Recovery {
         if self.record.as_ref().map_or("", |old| &old.id) != replaces {
             return refused("the recovery key has just been replaced: try again");
         }
+        self.store(index, record);
+        Applied::default()
+    }
+
+    fn store(&mut self, index: Index, record: &RecoveryRecord) {
         let mut record = record.clone();
         if let Some(old) = &self.record {
             record.cluster.clone_from(&old.cluster);
             record.is_shown |= old.is_shown && old.id == record.id;
         }
         *self = Recovery { record: Some(Arc::new(record)), index };
-        Applied::default()
     }
 }
 
 impl State {
+    /// Applies `RecoveryKeyReplace`.
+    pub(super) fn replace_recovery_key(&mut self, index: Index, key: &RootKey, record: &RecoveryRecord) -> Applied {
+        let applied = self.signing_keys.add(index, key.into());
+        if !applied.result.is_refusal() {
+            self.recovery.store(index, record);
+        }
+        applied
+    }
+
     /// Returns the recovery key, once the cluster has one.
     pub(crate) fn recovery(&self) -> Option<&RecoveryRecord> {
         self.recovery.record.as_deref()

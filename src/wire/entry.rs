@@ -693,6 +693,14 @@ commands! {
         /// The name of the snapshot's cluster. Empty if it has none, or if the snapshot counts as this cluster's own.
         cluster: String,
     },
+    /// Adds a key to the key ring, and replaces the recovery key. No state, and so no snapshot, has the new key beside the
+    /// old recovery key.
+    114 "RootKeyMetaUpsertRequestType" RecoveryKeyReplace {
+        /// As in [`Command::RootKeyAdd`].
+        key: RootKey,
+        /// The new recovery key, encrypted under `key`.
+        record: key::RecoveryRecord,
+    },
 }
 
 impl Command {

@@ -74,10 +74,15 @@ pub(in crate::api) fn rotate(request: &Call<'_, KeyringRotate>, state: &State, c
     if args.publish_time != 0 {
         return Err(coded(400, "publish time must be 0: keys are in use as soon as they are there"));
     }
+    make_key(false, Finish::KeyringRotate { full: args.full }, ctx)
+}
+
+/// Asks the server to rotate the key ring.
+pub(super) fn make_key(replaces_recovery_key: bool, finish: Finish, ctx: &Ctx) -> HandlerResult {
     if ctx.signer.is_none() {
         return Err(coded(503, "keyring has not been initialized yet"));
     }
-    Ok(Outcome::MakeKey { finish: Finish::KeyringRotate { full: args.full } })
+    Ok(Outcome::MakeKey { replaces_recovery_key, finish })
 }
 
 /// The reply: the key that was added at this index.

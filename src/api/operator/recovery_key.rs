@@ -10,13 +10,14 @@ use crate::api::Ctx;
 use crate::api::answer::{Call, HandlerError, HandlerResult, coded, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::secrets::{secret_bits, secret_uuid};
+use crate::api::operator::keyring::make_key;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::encryption::{DecryptError, VariableCipher};
 use crate::api::var::read::NO_KEY_RING;
 use crate::state::State;
 use crate::wire::body::keyring::RecoveryKeyResponse;
 use crate::wire::entry::Command;
-use crate::wire::entry::key::RecoveryRecord;
+use crate::wire::entry::key::{RecoveryRecord, RootKey};
 use crate::wire::methods::{RecoveryKeyRead, RecoveryKeyStatus, RecoveryKeyWrite};
 
 const PREFIX: &str = "hfr1-";
@@ -73,14 +74,40 @@ impl RecoveryKey {
         state: &State,
         cipher: &VariableCipher,
     ) -> Result<Command, DecryptError> {
-        let id = self.id();
-        let record = RecoveryRecord { cluster, encrypted: cipher.encrypt(NAMESPACE, &id, 0, &self.0)?, id, is_shown };
+        let record = self.record(cluster, is_shown, cipher)?;
         Ok(Command::RecoveryKeySet { record, replaces: state.recovery().map(|old| old.id.clone()).unwrap_or_default() })
+    }
+
+    fn record(&self, cluster: String, is_shown: bool, cipher: &VariableCipher) -> Result<RecoveryRecord, DecryptError> {
+        let id = self.id();
+        Ok(RecoveryRecord { cluster, encrypted: cipher.encrypt(NAMESPACE, &id, 0, &self.0)?, id, is_shown })
     }
 
     fn generate(ctx: &Ctx) -> RecoveryKey {
         let halves = [0, 1].map(|nth| secret_bits(ctx, nth).to_be_bytes());
         RecoveryKey(std::array::from_fn(|nth| halves.as_flattened()[nth]))
+    }
+}
+
+/// A new recovery key that waits for the new key of the key ring, which will encrypt it.
+pub(crate) struct Replacement {
+    key: RecoveryKey,
+    /// The name for a cluster that has none yet.
+    cluster: String,
+}
+
+impl Replacement {
+    pub(crate) fn generate(ctx: &Ctx) -> Replacement {
+        Replacement { key: RecoveryKey::generate(ctx), cluster: secret_uuid(ctx, 2) }
+    }
+
+    /// Returns the command that stores both keys. `cipher` encrypts with `key`.
+    ///
+    /// # Errors
+    /// The cipher fails.
+    pub(crate) fn command(&self, key: RootKey, cipher: &VariableCipher) -> Result<Command, DecryptError> {
+        let record = self.key.record(self.cluster.clone(), false, cipher)?;
+        Ok(Command::RecoveryKeyReplace { key: RootKey { rekey: true, ..key }, record })
     }
 }
 
@@ -132,14 +159,17 @@ pub(in crate::api) fn status(request: &Call<'_, RecoveryKeyStatus>, state: &Stat
     Ok(request.reply(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
 }
 
+/// Holdfast.RecoveryKeyWrite. A replacement rotates the key ring too, since any earlier snapshot yields that to the old key.
 pub(in crate::api) fn write(request: &Call<'_, RecoveryKeyWrite>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
-    let is_shown = !args.shown_id.is_empty();
-    let key = if is_shown { required(state, ctx)? } else { RecoveryKey::generate(ctx) };
-    if is_shown && key.id() != args.shown_id {
+    if args.shown_id.is_empty() {
+        return make_key(true, Finish::WriteMeta, ctx);
+    }
+    let key = required(state, ctx)?;
+    if key.id() != args.shown_id {
         return Err(coded(409, "the recovery key has just been replaced: try again"));
     }
-    let command = key.command((secret_uuid(ctx, 2), is_shown), state, ctx.cipher.as_deref().ok_or(NO_KEY_RING)?)?;
+    let command = key.command((secret_uuid(ctx, 2), true), state, ctx.cipher.as_deref().ok_or(NO_KEY_RING)?)?;
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }

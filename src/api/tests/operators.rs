@@ -172,7 +172,8 @@ fn keys_are_listed_made_and_deleted() {
     world.ctx.signer = Some(identities::signer("c"));
     for full in [false, true] {
         let came = rotate(&mut world, KeyringRotateRequest { full, ..Default::default() });
-        assert_eq!(came, CallResult::Other(Outcome::MakeKey { finish: Finish::KeyringRotate { full } }));
+        let finish = Finish::KeyringRotate { full };
+        assert_eq!(came, CallResult::Other(Outcome::MakeKey { replaces_recovery_key: false, finish }));
     }
     for (request, words) in [
         (KeyringRotateRequest { algorithm: "xor".to_owned(), ..Default::default() }, "unknown algorithm \"xor\""),

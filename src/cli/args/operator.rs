@@ -235,7 +235,7 @@ pub(crate) enum KeyringCommand {
     /// Print the recovery key, which opens the keys in snapshots
     #[command(after_help = "Example: holdfast operator keyring recovery-key")]
     RecoveryKey {
-        /// Create a new recovery key for later snapshots, and print it
+        /// Rotate the key ring in full, create a new recovery key for later snapshots, and print it
         #[arg(long)]
         replace: bool,
     },

@@ -38,7 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks until there is a result, or until [`WAIT_MAX`] has passed.
-fn wait_for<T>(ask: impl FnMut() -> Option<T>) -> Option<T> {
+pub(super) fn wait_for<T>(ask: impl FnMut() -> Option<T>) -> Option<T> {
     wait_within(WAIT_MAX, ask)
 }
 

@@ -28,10 +28,9 @@ If it is in other hands:
   1. holdfast ca rotate --compromised
   2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
   3. holdfast operator secret rotate
-  4. holdfast operator keyring rotate --full
+  4. holdfast operator keyring recovery-key --replace, which rotates the key ring too.
   5. holdfast ca rotate --compromised, again, since the first new key was stored under the old key ring.
-  6. holdfast operator keyring recovery-key --replace
-  7. Replace the secrets in variables.";
+  6. Replace the secrets in variables.";
 /// Least number of digits of an ID that select an enrolment, so that short names are not taken for them.
 const PREFIX_DIGITS_MIN: usize = 8;
 /// Time limit for asking the server at one address for its name.

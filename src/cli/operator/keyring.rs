@@ -5,6 +5,7 @@ use std::io::Write;
 use serde_json::json;
 
 use crate::cli::args::KeyringCommand;
+use crate::cli::enrolment::wait_for;
 use crate::cli::output;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure};
@@ -15,6 +16,21 @@ use crate::wire::body::keyring::{
 };
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
 use crate::wire::methods::{self};
+
+/// The advice after the recovery key has been replaced.
+const REMAINING_STEPS: &str = "\
+The key ring has a new key too, and no key was deleted. Earlier snapshots still need the earlier recovery key.
+If that key has leaked, whoever has such a snapshot knows the CA's key, the tokens and the secrets in it:
+
+  1. holdfast ca rotate --compromised, or replace your own CA if its key was stored here.
+  2. Replace the profiles and tokens, and revoke the enrolments that you do not know.
+  3. Replace the secrets in variables and in Consul's keys.
+  4. holdfast operator keyring remove ID, for each inactive key, since it can sign the identities of nodes.
+  5. Begin again if somebody may have used an old token meanwhile: an administrator can print the new key.";
+const OLD_LEADER: &str = "the leader runs an earlier version, and has not rotated the key ring, which the earlier recovery \
+                          key still opens; upgrade all servers, and repeat this command";
+const STILL_REKEYING: &str = "warning: snapshots have data under the earlier keys until \"holdfast operator keyring \
+                              list\" shows none as rekeying; if that takes long, see \"holdfast server health\"";
 
 /// Runs a `keyring` subcommand.
 ///
@@ -34,12 +50,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             show(context, out, reply.key.as_slice())
         }
         KeyringCommand::RecoveryKey { replace } => {
-            if *replace {
-                write_recovery_key(context, String::new())?;
-                log_line("earlier snapshots still need the earlier recovery key; save a new snapshot");
-            }
+            let replaced = replace.then(|| write_recovery_key(context, String::new())).transpose()?;
             let RecoveryKeyResponse { id, key, .. } = recovery_key(context)?;
-            context.print(out, &json!({ "id": id, "recovery_key": key }), &output::clean(&key))
+            context.print(out, &json!({ "id": id, "recovery_key": key }), &output::clean(&key))?;
+            out.flush()?;
+            replaced.map_or(Ok(Exit::Done), |reply| finish_replacement(context, reply.meta.index))
         }
         KeyringCommand::Remove { key_id } => {
             let request = KeyringDeleteRequest { key_id: key_id.clone(), write: context.write() };
@@ -52,6 +67,20 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             context.done(out, "Removed", key_id, reply.meta.index)
         }
     }
+}
+
+/// Waits for the full rotation that the replacement of the recovery key has begun at `index`, and says what remains.
+fn finish_replacement(context: &Context, index: u64) -> Result<Exit, Failure> {
+    let request = GenericRequest { query: context.fresh_query() };
+    let list = || context.client().invoke(methods::KeyringList, &request).map(|reply| reply.keys);
+    if list()?.iter().all(|key| key.create_index < index) {
+        return Err(Failure::Other(OLD_LEADER.to_owned()));
+    }
+    log_line(REMAINING_STEPS);
+    if wait_for(|| list().ok().filter(|keys| keys.iter().all(|key| key.state != "rekeying"))).is_none() {
+        log_line(STILL_REKEYING);
+    }
+    Ok(Exit::Done)
 }
 
 /// Returns what the cluster says about its recovery key, without the key.

@@ -317,7 +317,7 @@ impl Server {
                 self.lock_queue.queue(context!(self, now), id, queue);
                 Next::Wait
             }
-            Outcome::MakeKey { finish } => self.make_key(now, id, finish),
+            Outcome::MakeKey { replaces_recovery_key, finish } => self.make_key(now, id, replaces_recovery_key, finish),
             Outcome::FetchKeys(wait) => self.key_fetches.await_keys(context!(self, now), id, wait),
             Outcome::Cluster { change, reply } => self.peers.change_cluster(context!(self, now), id, change, *reply),
         }

@@ -163,11 +163,16 @@ impl Server {
     }
 
     /// Starts generating the key that a call asked for, unless another is being generated.
-    pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) -> Next {
+    pub(super) fn make_key(&mut self, now: Instant, id: CallId, replaces_recovery_key: bool, finish: Finish) -> Next {
         if let Some(text) = self.space.refusal() {
             return Next::Fail(text);
         }
-        if !self.keys.make(now, id, finish) {
+        let tag = if replaces_recovery_key { CommandTag::RecoveryKeyReplace } else { CommandTag::RootKeyAdd };
+        if let Err(text) = self.peers.check_all_support(&self.current_state.load(), tag as u64) {
+            return Next::Fail(text);
+        }
+        let replacement = replaces_recovery_key.then(|| recovery_key::Replacement::generate(&self.own_ctx()));
+        if !self.keys.make(now, id, finish, replacement) {
             return Next::Fail(with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::auth::identity::Signer;
+use crate::api::operator::recovery_key::Replacement;
 use crate::api::outcome::{Finish, Resolved};
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
@@ -43,6 +44,8 @@ struct KeyRotation {
     call: CallId,
     finish: Finish,
     deadline: Instant,
+    /// The recovery key that the new key's entry stores too.
+    replacement: Option<Replacement>,
     /// The new key, once it is on disk and being added to the log.
     fresh: Option<(Arc<Signer>, Arc<VariableCipher>)>,
 }
@@ -95,12 +98,18 @@ impl KeyManager {
         self.actions.pop_front()
     }
 
-    /// Starts a rotation for `Keyring.Rotate`. Returns `false` if one is already in progress.
-    pub(in crate::server) fn make(&mut self, now: Instant, call: CallId, finish: Finish) -> bool {
+    /// Starts a rotation for a call. Returns `false` if one is already in progress.
+    pub(in crate::server) fn make(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        finish: Finish,
+        replacement: Option<Replacement>,
+    ) -> bool {
         if self.rotation.is_some() {
             return false;
         }
-        self.rotation = Some(KeyRotation { call, finish, deadline: now + KEY_WAIT, fresh: None });
+        self.rotation = Some(KeyRotation { call, finish, deadline: now + KEY_WAIT, replacement, fresh: None });
         self.actions.push_back(KeyringAction::Load { key_id: None, fresh: true });
         true
     }
@@ -130,8 +139,13 @@ impl KeyManager {
             let rekey = is_full || cx.state.rows_to_reencrypt() > 0;
             let public_key = Bytes(signer.public_key().to_vec());
             let key = RootKey { key_id: key_id.clone(), public_key, create_time, rekey };
+            let command = match making.replacement.as_ref().map(|new| new.command(key.clone(), &cipher)) {
+                None => Command::RootKeyAdd(key),
+                Some(Ok(command)) => command,
+                Some(Err(error)) => return self.on_no_key(&error.to_string()),
+            };
             making.fresh = Some((signer, cipher));
-            let (command, internal) = (Command::RootKeyAdd(key), OwnProposal::NewKey);
+            let internal = OwnProposal::NewKey;
             return self.actions.push_back(KeyringAction::Spread(FreshKey { key_id, command, internal, keys: None }));
         }
         if known.is_none() {
@@ -225,8 +239,8 @@ mod tests {
         ];
         let mut keys = KeyManager::default();
         for (end, expected) in ends {
-            assert!(keys.make(Instant::ZERO, CallId(1), rotate.clone()));
-            assert!(!keys.make(Instant::ZERO, CallId(2), rotate.clone()), "one at a time");
+            assert!(keys.make(Instant::ZERO, CallId(1), rotate.clone(), None));
+            assert!(!keys.make(Instant::ZERO, CallId(2), rotate.clone(), None), "one at a time");
             assert_eq!(names(&mut keys), ["make"]);
             keys.on_due(Instant::ZERO);
             assert!(keys.next().is_some() && names(&mut keys).is_empty());

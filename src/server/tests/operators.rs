@@ -8,9 +8,11 @@ use crate::base::id::ConnId;
 use crate::consensus::Membership;
 use crate::server::io::Input;
 use crate::state::State;
-use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest, KeyringRotateResponse};
+use crate::wire::body::keyring::{
+    KeyringDeleteRequest, KeyringRotateRequest, KeyringRotateResponse, RecoveryKeyWriteRequest,
+};
 use crate::wire::body::operator::{SchedulerConfiguration, SnapshotSaveResponse};
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::key::RootKey;
 use crate::wire::entry::var::{VarApply, VarOp};
@@ -221,6 +223,35 @@ fn a_key_is_deleted_even_if_the_recovery_key_has_not_left_it_yet() {
     let public_key = Bytes(vec![1; 32]);
     rig.apply(Command::RootKeyAdd(RootKey { key_id: "next".into(), public_key, create_time: 0, rekey: false }));
     assert!(delete(&mut rig, &lost).unwrap_err().contains("recovery-key --replace"));
+}
+
+#[test]
+fn one_entry_replaces_the_recovery_key_and_the_key_ring_that_the_old_one_opens() {
+    let mut rig = alone();
+    let (old, leaked) = (rig.newest(), RecoveryKey([7; 32]));
+    rig.put("a", &old, b"x");
+    let command = leaked.command(("cluster".into(), true), &rig.current_state.load(), &rig.cipher(&old)).unwrap();
+    rig.apply(command);
+    let request = RecoveryKeyWriteRequest { shown_id: String::new(), write: write() };
+
+    // Without a new key on disk, the old recovery key stays.
+    rig.disk = Err("no space left");
+    let conn = rig.call("Holdfast.RecoveryKeyWrite", &request);
+    for input in rig.answer_keys() {
+        rig.feed(input);
+    }
+    assert!(rig.answer::<GenericResponse>(conn).unwrap_err().contains("no space left"));
+    assert_eq!(rig.current_state.load().recovery().unwrap().id, leaked.id());
+
+    rig.disk = Ok(true);
+    let conn = rig.call("Holdfast.RecoveryKeyWrite", &request);
+    let index = rig.answer::<GenericResponse>(conn).unwrap().meta.index;
+    let (state, new) = (rig.current_state.load_full(), rig.newest());
+    assert_eq!(state.signing_keys().last().unwrap().create_index, index);
+    assert!(new != old && state.is_key_listed(&old) && !state.is_key_used(&old));
+    let record = state.recovery().unwrap();
+    assert_eq!((&*record.cluster, record.is_shown), ("cluster", false));
+    assert_ne!(RecoveryKey::open(record, &rig.cipher(&new)).unwrap(), leaked);
 }
 
 #[test]

@@ -63,7 +63,8 @@ wire_structs! {
     }
     /// Arguments of Holdfast.RecoveryKeyWrite.
     pub struct RecoveryKeyWriteRequest {
-        /// ID of the key that an administrator has seen. If it is empty, a new key replaces the present one.
+        /// ID of the key that an administrator has seen. If it is empty, a new key replaces the present one, and the key
+        /// ring is rotated in full.
         shown_id: String = "ShownID",
         ..write: WriteRequest,
     }

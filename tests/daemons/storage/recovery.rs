@@ -1,6 +1,7 @@
 //! Snapshots carry their keys, and a restore in their own cluster revives nothing that was removed because it had leaked.
 
 use std::fs;
+use std::process::Command;
 
 use crate::process::start::{token_with, with_acls};
 use crate::rig::cli::Ran;
@@ -35,8 +36,22 @@ fn the_recovery_key_opens_a_snapshot_from_after_a_rotation() {
     assert!(here("var export --snapshot @snap app").failed(2).contains("recovery key"));
     assert!(done(here("var export --snapshot @snap --keyring @key app")).out.contains("s3cret"));
 
-    assert_ne!(done(here("operator keyring recovery-key --replace")).out, key);
+    // The old recovery key and the old snapshot yield these keys.
+    let (ring, leaked) = (old.setup.data_dir().join("keyring"), old.setup.folder().join("leaked"));
+    assert!(Command::new("cp").arg("-a").args([&ring, &leaked]).status().unwrap().success());
+    let replaced = done(here("operator keyring recovery-key --replace"));
+    assert!(replaced.out != key && replaced.out.starts_with("hfr1-"), "{replaced:?}");
+    here("var put app/new password=later").ok();
     done(here("operator snapshot save @later"));
+    for path in ["app/db", "app/new"] {
+        let ran = here(&format!("var export --snapshot @later --keyring @leaked {path}"));
+        assert!(ran.status != Some(0) && !ran.out.contains("password"), "{ran:?}");
+    }
+    assert!(done(here("var export --snapshot @snap --keyring @leaked app")).out.contains("s3cret"));
+    assert!(replaced.err.contains("ca rotate --compromised"), "{replaced:?}");
+    assert_eq!(here("operator keyring list --json").json().as_array().unwrap().len(), 3);
+    fs::write(old.setup.folder().join("new-key"), replaced.out).unwrap();
+    assert!(done(here("var export --snapshot @later --keyring @new-key app")).out.contains("s3cret"));
     assert!(here("var export --snapshot @later --keyring @key app").failed(2).contains("recovery key with the ID"));
 
     let (new, new_root) = with_acls("");

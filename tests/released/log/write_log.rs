@@ -189,6 +189,7 @@ pub fn entries() -> Vec<Entry> {
     fair_histories(&mut log);
     migrated_policies(&mut log);
     rebuilds(&mut log);
+    replaced_recovery_key(&mut log);
     log.entries
 }
 
@@ -1294,6 +1295,15 @@ fn rebuilds(log: &mut Log) {
         if scope == Scope::All {
             log.push(Command::AclDeletePolicies { names: names(&["deleted"]) });
         }
+    }
+}
+
+/// Replaces the recovery key, first with a malformed key of the key ring.
+fn replaced_recovery_key(log: &mut Log) {
+    for (id, bytes) in [("refused", 1), ("replaced", 32)] {
+        let key = RootKey { key_id: id.into(), public_key: Bytes(vec![9; bytes]), create_time: 9, rekey: true };
+        let record = RecoveryRecord { cluster: id.into(), id: id.into(), encrypted: encrypted(id), is_shown: false };
+        log.push(Command::RecoveryKeyReplace { key, record });
     }
 }
 

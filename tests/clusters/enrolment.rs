@@ -19,6 +19,7 @@ mod repairs;
 mod replacements;
 mod revocations;
 mod undo;
+mod withdrawals;
 
 use std::fs;
 use std::net::SocketAddr;

@@ -212,7 +212,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} has no good backup"
-          description: "The log of the leader says why: holdfast-cluster(7)."
+          description: "The servers' logs say why: holdfast-cluster(7)."
 
       # For backup.every of a day; with another one, change the number.
       - alert: HoldfastBackupOld
@@ -220,7 +220,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
-          description: "A leader takes one each backup.every: holdfast-cluster(7)."
+          description: "A server takes one each backup.every: holdfast-cluster(7)."
 
       - alert: HoldfastOverloaded
         expr: rate(holdfast_handler_overloads_total[5m]) > 0

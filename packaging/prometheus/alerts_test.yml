@@ -499,7 +499,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast }
             exp_annotations:
               summary: "holdfast has no good backup"
-              description: "The log of the leader says why: holdfast-cluster(7)."
+              description: "The servers' logs say why: holdfast-cluster(7)."
 
   - name: the newest backup grows old
     interval: 30s
@@ -514,7 +514,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast }
             exp_annotations:
               summary: "the newest backup of holdfast is 2d 0h 10m 0s old"
-              description: "A leader takes one each backup.every: holdfast-cluster(7)."
+              description: "A server takes one each backup.every: holdfast-cluster(7)."
 
   - name: a service loses one instance, and then the other
     interval: 30s

@@ -209,13 +209,13 @@ metrics! {
     BackupFailed: Counter "holdfast.backup.failed" "holdfast_backup_failures_total" None,
         "Times that a backup could not be taken, or the directory of backups could not be looked through.";
     BackupAge: Gauge "holdfast.backup.age" "holdfast_backup_age_seconds" None,
-        "Seconds by the calendar since the newest good backup was taken; 0 without one, and on any but the leader.";
+        "Seconds by the calendar since the newest good backup was taken; 0 without one.";
     BackupSize: Gauge "holdfast.backup.size" "holdfast_backup_size_bytes" None,
-        "Size of that backup, bytes; 0 without one, and on any but the leader.";
+        "Size of that backup, bytes; 0 without one.";
     BackupKept: Gauge "holdfast.backup.kept" "holdfast_backups" None,
-        "Good backups in the directory, as they were last read back; 0 on any but the leader.";
+        "Good regular backups in the directory, as they were last read back.";
     BackupDamaged: Gauge "holdfast.backup.damaged" "holdfast_backups_damaged" None,
-        "Damaged backups in the directory, as they were last read back; 0 on any but the leader.";
+        "Damaged backups in the directory, as they were last read back.";
     Connections: Gauge "holdfast.connections" "holdfast_connections" Some("protocol"),
         "Open connections by what they speak.";
     ConnectionsMax: Gauge "holdfast.connections_max" "holdfast_connections_max" None,

@@ -458,7 +458,7 @@ pub const KEYS: &[Key] = &[
         "backup.every",
         Kind::Span(Duration::ZERO, secs(8760 * 3600)),
         "\"0s\"",
-        "How often the leader takes a backup, at least 1s; 0s for never",
+        "How often each server takes a backup, at least 1s; 0s for never",
     ),
     key("backup.keep", Kind::Count(1, 1000), "7", "How many good backups are kept"),
     unset("backup.dir", Kind::Path, "the directory backups in data_dir", "Where backups are kept"),

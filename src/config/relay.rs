@@ -31,7 +31,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ("cluster.join", !config.join.is_empty(), "list the servers in relay.servers"),
         ("consul.namespace", config.consul_namespace != "default", "the servers apply their own"),
         ("[regions]", !config.regions.is_empty(), "the servers forward calls to other regions"),
-        ("backup.every", !config.backup_every.is_zero(), "the leader of the servers takes the backups"),
+        ("backup.every", !config.backup_every.is_zero(), "the servers take the backups"),
     ];
     let ignored = ignored.iter().filter(|(_, is_set, _)| *is_set);
     found.extend(ignored.map(|(key, _, instead)| format!("{key} has no effect on a relay: {instead}")));

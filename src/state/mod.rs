@@ -34,6 +34,7 @@ pub(crate) mod snapshot;
 pub(crate) mod table;
 mod tombstones;
 pub(crate) mod var;
+mod vital;
 pub(crate) mod watch;
 pub(crate) mod weight;
 
@@ -83,6 +84,8 @@ use self::watch::{Touched, WatchKey};
 pub struct State {
     index: Index,
     time_unix_nanos: i64,
+    /// See `vital.rs`. `None` until an entry has been applied.
+    access_index: Option<Index>,
     nodes: Nodes,
     signing_keys: SigningKeys,
     retired_keys: RetiredKeys,
@@ -231,7 +234,10 @@ impl State {
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
         let (floor, had_mass_silence) = (self.kv.highest_floor(), self.has_mass_silence());
         let troubles = self.node_troubles();
+        let (changes_access, access_index) = (self.changes_access(at, command.inner()), self.access_changed_at());
         let mut applied = self.apply_command(at, command);
+        let is_vital = applied.touched.everything || (changes_access && !applied.result.is_refusal());
+        self.access_index = Some(if is_vital { self.api_index() } else { access_index });
         self.kv.wake_if_floor_rose(floor, &mut applied);
         self.drop_ended_copies(command.inner());
         self.liveness.follow_nodes(at.index, &applied);

@@ -12,7 +12,7 @@ use crate::wire::msgpack::Msg;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recovery {
     record: Option<Arc<RecoveryRecord>>,
-    index: Index,
+    pub(super) index: Index,
 }
 
 impl Recovery {

@@ -102,6 +102,27 @@ pub struct CarriedKeys {
     pub recovery_key_id: String,
     /// The keys in hexadecimal digits, by ID.
     pub keys: BTreeMap<String, String>,
+    /// The same keys for the holder of a management token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_token: Option<TokenKeys>,
+}
+
+/// The keys of the key ring, encrypted with a key that derives from a token.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TokenKeys {
+    /// The number of this object's format, which fixes the derivation.
+    pub format: u64,
+    /// The salt of the derivation.
+    pub salt: String,
+    /// As in [`CarriedKeys`].
+    pub keys: BTreeMap<String, String>,
+}
+
+impl fmt::Debug for TokenKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TokenKeys({})", self.keys.len())
+    }
 }
 
 impl fmt::Debug for CarriedKeys {

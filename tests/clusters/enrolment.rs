@@ -18,6 +18,8 @@ mod releases;
 mod repairs;
 mod replacements;
 mod revocations;
+#[cfg(feature = "postgres")]
+mod schedule;
 mod undo;
 mod withdrawals;
 

@@ -203,6 +203,17 @@ pub fn program_at(path: &Path) -> Command {
     plain(Command::new(path))
 }
 
+/// Starts `holdfastd agent` with `rpc` as its address for servers, and with ports of its own for its clients.
+pub fn start_like_consul(rpc: SocketAddr, dir: &Path, flags: &[&str]) -> Daemon {
+    let mut command = program();
+    command.args(["agent", &format!("-bind={}", rpc.ip()), &format!("-server-port={}", rpc.port())]);
+    command.args([format!("-node=n{}", rpc.port()), format!("-client={}", rpc.ip())]).arg("-data-dir").arg(dir);
+    command.args(["http", "dns"].map(|name| format!("-{name}-port={}", super::own_address().port()))).args(flags);
+    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let log = Log::read(child.stderr.take().unwrap());
+    Daemon { setup: Setup::new(""), child, log, rpc, http: rpc, start_time: Duration::ZERO }
+}
+
 fn plain(mut command: Command) -> Command {
     for name in ["RUST_LOG", "NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "JOURNAL_STREAM"] {
         command.env_remove(name);

@@ -135,27 +135,25 @@ fn required(state: &State, ctx: &Ctx) -> Result<RecoveryKey, HandlerError> {
     })
 }
 
-fn is_unsaved(state: &State, ctx: &Ctx) -> bool {
-    state.recovery().is_some_and(|it| !it.is_shown) && !ctx.server.gives_open_snapshots
+/// Whether the cluster has a recovery key that no administrator has seen.
+pub(crate) fn is_unsaved(state: &State) -> bool {
+    state.recovery().is_some_and(|it| !it.is_shown)
 }
 
 pub(in crate::api) fn read(request: &Call<'_, RecoveryKeyRead>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     access(&args.query.auth_token, state, ctx)?.require_management()?;
     let (key, meta) = (required(state, ctx)?, query_meta(ctx, state.api_index().0));
-    Ok(request.reply(&RecoveryKeyResponse {
-        id: key.id(),
-        key: key.to_text(),
-        is_unsaved: is_unsaved(state, ctx),
-        meta,
-    }))
+    Ok(request.reply(&RecoveryKeyResponse { id: key.id(), key: key.to_text(), is_unsaved: is_unsaved(state), meta }))
 }
 
 /// Holdfast.RecoveryKeyStatus. Only an administrator is told that nobody has seen the key.
 pub(in crate::api) fn status(request: &Call<'_, RecoveryKeyStatus>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     let is_administrator = access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
-    let (is_unsaved, meta) = (is_administrator && is_unsaved(state, ctx), query_meta(ctx, state.api_index().0));
+    // A container needs the key only in the case that its health reports.
+    let is_unsaved = is_administrator && is_unsaved(state) && !ctx.server.gives_open_snapshots;
+    let meta = query_meta(ctx, state.api_index().0);
     Ok(request.reply(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
 }
 

@@ -233,7 +233,7 @@ fn print(
             out,
             "\nTo rebuild a lost cluster you need a snapshot and this recovery key:\n\n  {key}\n\n\
              Keep both off these machines, and apart: together they open every secret.\n\
-             \"holdfast operator snapshot save\" takes a snapshot, and so does the leader daily, in {backups}.\n\
+             Each server takes snapshots by itself, in {backups}.\n\
              See holdfast-cluster(7)."
         )?;
     }

@@ -213,5 +213,4 @@ pub(super) fn advise(rows: &[&EnrolmentStub], tokens: &JoinTokenListResponse) {
         let who = if rows.len() == 1 { "it" } else { "a revoked machine" };
         log_line(&format!("warning: {who} can join again with its token until \"holdfast join-token revoke {id}\""));
     }
-    log_line("keep a new snapshot off these machines, since an older one does not have this revocation");
 }

@@ -106,9 +106,6 @@ pub(in crate::cli) fn ca(
             log_line("warning: a running server has not followed yet, and new join tokens fail at it; see its log");
         }
     }
-    log_line(
-        "keep a new snapshot off these machines, since a cluster that is rebuilt from an older one has the old CA",
-    );
     if is_kept {
         log_line("warning: this only finished the earlier rotation; repeat the command to replace the present CA too");
     }

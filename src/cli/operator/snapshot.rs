@@ -209,7 +209,7 @@ fn restore(
     let (meta, bytes) = archive::scan(&mut source, |_| ()).map_err(|error| wrong(&error))?;
     if keys.is_some() {
         let keys = SnapshotKeys::find(&meta, keys, &WrappingKeys::default()).map_err(Failure::Usage)?;
-        request.recovery_key = keys.recovery.ok_or_else(|| Failure::Usage(NO_RECOVERY_KEY.to_owned()))?.to_text();
+        request.recovery_key = keys.secret().ok_or_else(|| Failure::Usage(NO_RECOVERY_KEY.to_owned()))?;
     }
     if is_asked {
         let read = source.rewound().map_err(|error| wrong(&error))?;

@@ -3,10 +3,13 @@
 //!
 //! A backup is written under a temporary name, synced and renamed, and the directory is synced. It counts only after it
 //! has been read back and validated as the upload of a restore is. Files with other names and the backups of other
-//! clusters are never touched, and a good backup is removed only when `keep` newer good ones exist. The server state
-//! machine decides when to take one.
+//! clusters are never touched, and a good regular backup is removed only when `keep` newer good ones exist. Extra backups
+//! are counted apart. The server state machine decides when to take one.
+//!
+//! Servers that share the directory take turns, and skip a backup that another has just taken.
 
 mod before_restore;
+mod lock;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -20,12 +23,13 @@ use rustix::io::Errno;
 
 use crate::base::time::WallTime;
 use crate::config::Config;
-use crate::server::tasks::backups::{Backup, BackupOwner, BackupReport, BackupRequest};
+use crate::server::tasks::backups::{Backup, BackupContents, BackupOwner, BackupReport, BackupRequest, Occasion};
 use crate::state::State;
 use crate::state::snapshot::summary::first_pass;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Envelope, MAX_ARCHIVE_BYTES, Meta, peek_meta};
 
+use self::lock::FolderLock;
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::database::TABLES_ID;
 use crate::edge::storage::direct_read;
@@ -37,6 +41,10 @@ use crate::edge::sys::panics::{catch_panic, lock};
 const FOLDER: &str = "backups";
 /// Suffix of a backup that is still being written. The cluster's tag precedes it, except in earlier versions.
 const UNFINISHED: &str = ".tmp";
+/// Follows the index in the name of an extra backup.
+const EXTRA: &str = "-extra";
+/// Number of extra backups that are kept, unless `keep` is lower.
+const EXTRAS_MAX: usize = 3;
 /// Length of the timestamp in a file name, in bytes.
 const TIME_BYTES: usize = 16;
 /// Length of the start of an archive that holds its metadata, in bytes.
@@ -50,6 +58,10 @@ const ONE_SECOND_NANOS: i64 = 1_000_000_000;
 
 /// Time by which a backup may be dated in the future, because of another server's clock, in nanoseconds.
 const SKEW_NANOS: i64 = 300 * ONE_SECOND_NANOS;
+
+/// Age up to which a backup that is ahead of the state counts as another server's, in nanoseconds. An older one is of a
+/// history that the cluster has lost.
+const AHEAD_NANOS: i64 = 60 * ONE_SECOND_NANOS;
 
 /// The directory that holds the backups.
 #[derive(Clone, Debug)]
@@ -71,17 +83,30 @@ struct BackupFile {
     is_past: bool,
     at: WallTime,
     name: String,
+    index: u64,
+    is_extra: bool,
 }
 
 /// This cluster's backups in the directory, newest first.
 #[derive(Debug, Default)]
 struct BackupListing {
     all: Vec<BackupFile>,
-    /// Valid backups and their sizes, at most `keep` of them. Older ones were not read.
+    /// Valid backups and their sizes, at most `keep` regular ones. Older ones were not read.
     good: Vec<(BackupFile, u64)>,
     damaged: Vec<(BackupFile, String)>,
     /// The backups of other clusters or users, oldest first.
     foreign: Vec<BackupFile>,
+}
+
+impl BackupListing {
+    fn good_regular(&self) -> impl Iterator<Item = &BackupFile> {
+        self.good.iter().map(|(file, _)| file).filter(|file| !file.is_extra)
+    }
+
+    /// Returns the time of the newest good regular backup, unless that is in the future.
+    fn regular_at(&self) -> Option<WallTime> {
+        self.good_regular().next().filter(|file| file.is_past).map(|file| file.at)
+    }
 }
 
 impl BackupFolder {
@@ -121,70 +146,125 @@ impl BackupFolder {
     }
 
     fn perform(&self, request: BackupRequest, owner: &BackupOwner, now: WallTime) -> BackupReport {
-        let (BackupRequest::Look { keep } | BackupRequest::Take { keep, .. }) = request;
         let mut report = BackupReport::default();
-        let mut found = match self.look(keep, owner, now, &mut report.troubles) {
-            Ok(found) => found,
-            Err(error) => return BackupReport { error: Some(error), ..report },
-        };
-        if let BackupRequest::Take { state, history_bytes, meta, at, .. } = request {
-            let state = State::clone(&state).with_history_within(history_bytes);
-            match self.take(&found, &state, (owner.mark(*meta), owner.tag()), at) {
-                Ok((named, bytes)) => {
-                    report.taken = true;
-                    found.all.insert(0, named.clone());
-                    found.good.insert(0, (named, bytes));
-                    self.remove_old(&mut found, keep, &mut report.troubles);
-                }
-                Err(error) => report.error = Some(error),
-            }
-        } else if !found.foreign.is_empty() {
-            let names: Vec<&str> = found.foreign.iter().take(LOGGED_MAX).map(|file| &*file.name).collect();
-            let files = format!("dir={} count={} files={}", self.path.display(), found.foreign.len(), names.join(","));
-            info!(target: "holdfast::server", "the backups of other clusters or users are not removed: {files}");
-        }
-        report.looked = true;
-        report.good = found.good.len();
-        if let Some(future) = found.all.iter().find(|file| !file.is_past) {
+        let mut found = BackupListing::default();
+        report.error = self.work(request, owner, now, &mut found, &mut report).err();
+        report.newest = found.good.first().filter(|(named, _)| named.is_past).map(|(named, bytes)| {
+            let file = self.path.join(&named.name).display().to_string();
+            Backup { at: named.at, index: named.index, bytes: *bytes, file }
+        });
+        if let Some(future) = found.all.iter().find(|file| report.looked && !file.is_past) {
             let path = self.path.join(&future.name);
             report.troubles.push(format!("{} is dated in the future, and counts as old", path.display()));
         }
-        report.newest = found.good.first().filter(|(named, _)| named.is_past).map(|(named, bytes)| {
-            let file = self.path.join(&named.name).display().to_string();
-            Backup { at: named.at, bytes: *bytes, file }
-        });
+        (report.good, report.regular_at) = (found.good_regular().count(), found.regular_at());
+        report.has_foreign = !found.foreign.is_empty();
         report.damaged = found.damaged.into_iter().map(|(_, what)| what).collect();
         report
     }
 
-    /// Lists the backups and verifies them, newest first, until `keep` good ones are found.
-    fn look(
+    /// Performs a request, and leaves in `found` what the directory then holds.
+    fn work(
         &self,
-        keep: usize,
+        request: BackupRequest,
         owner: &BackupOwner,
         now: WallTime,
-        troubles: &mut Vec<String>,
-    ) -> Result<BackupListing, String> {
-        // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
-        match DirBuilder::new().mode(0o700).create(&self.path) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(unusable("making", &self.path, &error)),
-            Ok(()) => sync_name(&self.path).map_err(|error| unusable("syncing the name of", &self.path, &error))?,
+        found: &mut BackupListing,
+        report: &mut BackupReport,
+    ) -> Result<(), String> {
+        self.make()?;
+        let lock = FolderLock::take(self.path.join(format!("holdfast-{}.{}.lock", self.region, owner.tag())))?;
+        *found = self.list(owner, now, &mut report.troubles)?;
+        let (keep, occasion, contents) = match request {
+            BackupRequest::Take { keep, occasion, contents } => (keep, occasion, contents),
+            BackupRequest::Look { keep } => {
+                drop(lock);
+                self.verify(found, keep);
+                self.log_foreign(found);
+                report.looked = true;
+                return Ok(());
+            }
+        };
+        if self.is_needed(found, keep, occasion, &contents, report) {
+            let (at, (state, meta)) = (contents.at, contents.finish());
+            let is_extra = matches!(occasion, Occasion::Change(_));
+            let (named, bytes) = self.take(found, &state, (owner.mark(meta), owner.tag()), at, is_extra)?;
+            report.taken = true;
+            found.all.insert(0, named.clone());
+            found.good.insert(0, (named, bytes));
+            self.remove_old(found, keep, &mut report.troubles);
         }
-        let mut found = self.list(owner, now, troubles)?;
-        for named in &found.all {
-            if found.good.len() >= keep {
+        Ok(())
+    }
+
+    /// Verifies the backups that an occasion is worth, and returns whether it still needs a new one.
+    fn is_needed(
+        &self,
+        found: &mut BackupListing,
+        keep: usize,
+        occasion: Occasion,
+        contents: &BackupContents,
+        report: &mut BackupReport,
+    ) -> bool {
+        let newest = found.all.first().filter(|file| file.is_past).cloned();
+        let is_recent = |file: &BackupFile| contents.at.unix_nanos().saturating_sub(file.at.unix_nanos()) < AHEAD_NANOS;
+        // The newest file must never have an older state than the one before it.
+        if let Some(ahead) = newest.as_ref().filter(|file| file.index > contents.meta.index && is_recent(file)) {
+            self.verify_one(found, ahead.clone());
+            if !found.good.is_empty() {
+                return false;
+            }
+            found.damaged.retain(|(file, _)| file != ahead);
+        }
+        match occasion {
+            Occasion::Interval(known) => {
+                self.verify(found, keep);
+                report.looked = true;
+                found.regular_at() <= known
+            }
+            Occasion::Change(index) => {
+                let has_change = |file: &BackupFile| (index..=contents.meta.index).contains(&file.index);
+                newest.filter(has_change).into_iter().for_each(|file| self.verify_one(found, file));
+                found.good.is_empty()
+            }
+        }
+    }
+
+    fn log_foreign(&self, found: &BackupListing) {
+        if !found.foreign.is_empty() {
+            let names: Vec<&str> = found.foreign.iter().take(LOGGED_MAX).map(|file| &*file.name).collect();
+            let files = format!("dir={} count={} files={}", self.path.display(), found.foreign.len(), names.join(","));
+            info!(target: "holdfast::server", "the backups of other clusters or users are not removed: {files}");
+        }
+    }
+
+    /// Creates the directory, but not its parents: what should lie on a disk that is not mounted is not put elsewhere.
+    fn make(&self) -> Result<(), String> {
+        match DirBuilder::new().mode(0o700).create(&self.path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            Err(error) => Err(unusable("making", &self.path, &error)),
+            Ok(()) => sync_name(&self.path).map_err(|error| unusable("syncing the name of", &self.path, &error)),
+        }
+    }
+
+    /// Verifies the backups, newest first, until `keep` good regular ones are found.
+    fn verify(&self, found: &mut BackupListing, keep: usize) {
+        for named in found.all.clone() {
+            if found.good_regular().count() >= keep {
                 break;
             }
-            let path = self.path.join(&named.name);
-            match check(&path) {
-                Ok((_, bytes)) => found.good.push((named.clone(), bytes)),
-                // The file was removed after the listing.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => found.damaged.push((named.clone(), format!("{}: {error}", path.display()))),
-            }
+            self.verify_one(found, named);
         }
-        Ok(found)
+    }
+
+    fn verify_one(&self, found: &mut BackupListing, named: BackupFile) {
+        let path = self.path.join(&named.name);
+        match check(&path) {
+            Ok((_, bytes)) => found.good.push((named, bytes)),
+            // The file was removed after the listing.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => found.damaged.push((named, format!("{}: {error}", path.display()))),
+        }
     }
 
     /// Lists the backups, and removes partial files left by a crash.
@@ -197,13 +277,14 @@ impl BackupFolder {
             let unfinished = name.strip_suffix(UNFINISHED);
             let tagged = unfinished.and_then(|name| name.rsplit_once('.')).filter(|(stem, _)| stem.ends_with(".snap"));
             let stem = tagged.map(|(stem, _)| stem).or(unfinished).unwrap_or(&name);
-            let Some(at) = time_of(self.prefix, &self.region, stem) else { continue };
+            let Some((at, index, is_extra)) = parse_name(self.prefix, &self.region, stem) else { continue };
             if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 continue;
             }
             let is_unfinished = unfinished.is_some();
             let is_foreign = tagged.map_or_else(|| is_foreign(&entry.path(), owner), |(_, tag)| Ok(tag != owner.tag()));
-            let file = BackupFile { is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS, at, name };
+            let is_past = at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS;
+            let file = BackupFile { is_past, at, name, index, is_extra };
             match is_foreign {
                 Ok(false) if is_unfinished => self.remove(&file.name, troubles),
                 Ok(false) => found.all.push(file),
@@ -226,6 +307,7 @@ impl BackupFolder {
         state: &State,
         (meta, tag): (Meta, &str),
         at: WallTime,
+        is_extra: bool,
     ) -> Result<(BackupFile, u64), String> {
         self.check_free_space(0, state)?;
         let index = meta.index;
@@ -241,8 +323,10 @@ impl BackupFolder {
             .filter(|newest| newest.is_past)
             .map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = after.unwrap_or(i64::MIN).max(at.unix_nanos());
-        let name_at =
-            |at| format!("{}-{}-{}-{index}.snap", self.prefix, self.region, WallTime::from_unix_nanos(at).basic_utc());
+        let kind = if is_extra { EXTRA } else { "" };
+        let name_at = |at| {
+            format!("{}-{}-{}-{index}{kind}.snap", self.prefix, self.region, WallTime::from_unix_nanos(at).basic_utc())
+        };
         let unfinished = self.path.join(format!("{}.{tag}{UNFINISHED}", name_at(at)));
         let names = (0..NAMES_MAX).map(|nth| name_at(at.saturating_add(nth * ONE_SECOND_NANOS)));
         let name = self.write(&unfinished, envelope, state).and_then(|()| self.rename(&unfinished, names));
@@ -256,7 +340,8 @@ impl BackupFolder {
                 .ok_or_else(|| format!("reading back {}: other bytes than were written", path.display()))
         });
         let bytes = sound.inspect_err(|_| _ = fs::remove_file(&path))?;
-        Ok((BackupFile { is_past: true, at: time_of(self.prefix, &self.region, &name).unwrap_or(at), name }, bytes))
+        let at = parse_name(self.prefix, &self.region, &name).map_or(at, |(at, ..)| at);
+        Ok((BackupFile { is_past: true, at, name, index, is_extra }, bytes))
     }
 
     /// Gives a file the first of `names` that is free, since another cluster may be taking a backup too.
@@ -301,16 +386,19 @@ impl BackupFolder {
         Err(format!("{path}: {free} bytes are free on its disk; {bytes} are needed, and {floor} are kept free"))
     }
 
-    /// Removes backups older than the newest `keep` good ones. A backup that was just found damaged stays for another
-    /// round, so that an operator can inspect it.
+    /// Removes the backups that are older than the newest `keep` good regular ones, and all but the newest extra ones. A
+    /// backup that was just found damaged stays for another round, so that an operator can inspect it.
     fn remove_old(&self, found: &mut BackupListing, keep: usize, troubles: &mut Vec<String>) {
-        found.good.truncate(keep);
-        let Some((oldest, _)) = found.good.get(keep.saturating_sub(1)) else { return };
-        for old in found.all.iter().filter(|one| *one < oldest) {
-            if found.damaged.iter().all(|(damaged, _)| damaged != old) {
-                self.remove(&old.name, troubles);
+        let oldest = found.good_regular().nth(keep.saturating_sub(1)).cloned();
+        let is_old = |file: &BackupFile| oldest.as_ref().is_some_and(|oldest| file < oldest);
+        let mut extras = 0;
+        for file in found.all.iter().filter(|file| found.damaged.iter().all(|(damaged, _)| damaged != *file)) {
+            extras += usize::from(file.is_extra);
+            if is_old(file) || (file.is_extra && extras > keep.min(EXTRAS_MAX)) {
+                self.remove(&file.name, troubles);
             }
         }
+        found.good.retain(|(file, _)| !is_old(file));
     }
 
     fn remove(&self, name: &str, troubles: &mut Vec<String>) {
@@ -322,13 +410,15 @@ impl BackupFolder {
     }
 }
 
-/// Parses the timestamp from the file name of a region's backup. Returns `None` for other files.
-fn time_of(prefix: &str, region: &str, name: &str) -> Option<WallTime> {
+/// Parses the file name of a region's backup into its time, its index, and whether it is an extra one. Returns `None` for
+/// other files.
+fn parse_name(prefix: &str, region: &str, name: &str) -> Option<(WallTime, u64, bool)> {
     let rest = name.strip_prefix(prefix)?.strip_prefix('-')?.strip_prefix(region)?.strip_prefix('-')?;
     let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
-    let index = rest.strip_prefix('-')?.strip_suffix(".snap")?;
-    let is_index = !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit());
-    WallTime::from_basic_utc(time).filter(|_| is_index)
+    let rest = rest.strip_prefix('-')?.strip_suffix(".snap")?;
+    let index =
+        Some(rest.strip_suffix(EXTRA).unwrap_or(rest)).filter(|it| it.bytes().all(|byte| byte.is_ascii_digit()))?;
+    Some((WallTime::from_basic_utc(time)?, index.parse().ok()?, rest.ends_with(EXTRA)))
 }
 
 /// Whether a file is another cluster's backup. One whose metadata is destroyed can be restored by nobody, and counts as a

@@ -1,5 +1,5 @@
 //! Finds the keys of a snapshot for a command that reads it without a server: in the snapshot itself, with a recovery
-//! key, or in a copy of the key ring.
+//! key or a management token, or in a copy of the key ring.
 
 use std::fs;
 use std::io::{BufReader, Read};
@@ -9,6 +9,7 @@ use crate::api::auth::identity::Signer;
 use crate::api::operator::carried_keys;
 use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
+use crate::base::secret::Token;
 use crate::base::{encoding, secret};
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::sys::service_file;
@@ -27,26 +28,40 @@ pub(crate) struct SnapshotKeys {
     pub(in crate::edge) files: Vec<(String, Vec<u8>)>,
     /// The recovery key that has opened them, if one has.
     pub(crate) recovery: Option<RecoveryKey>,
+    /// The management token that has opened them, if one has.
+    token: Option<Token>,
 }
 
 impl SnapshotKeys {
-    /// Finds the keys with the help of `given`: a file that contains a recovery key, or a copy of the key ring.
+    /// Finds the keys with the help of `given`: a file that contains a recovery key or only a management token, or a
+    /// copy of the key ring.
     ///
     /// # Errors
     /// `given` cannot be read, or is needed and missing, or has another recovery key.
     pub(crate) fn find(meta: &Meta, given: Option<&Path>, wrapping: &WrappingKeys) -> Result<SnapshotKeys, String> {
         let (head, rest) = given.filter(|path| !path.is_dir()).map(open).transpose()?.unzip();
         let head = head.unwrap_or_default();
-        let candidates: Vec<_> = RecoveryKey::find_all(&encoding::read(&head).unwrap_or_default()).collect();
-        if let Some(copy) = given.filter(|_| candidates.is_empty()) {
+        let text = encoding::read(&head).unwrap_or_default();
+        let candidates: Vec<_> = RecoveryKey::find_all(&text).collect();
+        let takes_token = meta.keyring.as_ref().is_some_and(|carried| carried.by_token.is_some());
+        let is_token = |line: &&str| takes_token && !line.is_empty() && !line.contains(char::is_control);
+        let token = Some(text.trim()).filter(is_token).filter(|_| candidates.is_empty()).map(|it| Token(it.to_owned()));
+        if let Some(copy) = given.filter(|_| candidates.is_empty() && token.is_none()) {
             let archive = rest.map(|rest| head.chain(rest));
-            return Ok(SnapshotKeys { files: read_copy(copy, archive, wrapping)?, recovery: None });
+            return Ok(SnapshotKeys { files: read_copy(copy, archive, wrapping)?, recovery: None, token });
         }
         let none = "the snapshot carries no keys: give a copy of its key ring in --keyring";
         let carried = meta.keyring.as_ref().ok_or(none)?;
-        let files = carried_keys::unpack(carried, &candidates)
+        let opened = carried_keys::open_with_token(carried, token.as_slice());
+        let files = carried_keys::unpack(opened.as_ref().unwrap_or(carried), &candidates)
             .map_err(|why| format!("{why}; --keyring takes a file with that key, or a copy of the key ring"))?;
-        Ok(SnapshotKeys { files, recovery: candidates.into_iter().find(|key| key.id() == carried.recovery_key_id) })
+        let recovery = candidates.into_iter().find(|key| key.id() == carried.recovery_key_id);
+        Ok(SnapshotKeys { files, recovery, token })
+    }
+
+    /// Returns the recovery key or the token that has opened the keys, for a server that is to do the same.
+    pub(crate) fn secret(self) -> Option<String> {
+        self.recovery.map(|key| key.to_text()).or(self.token.map(|token| token.0))
     }
 
     /// Returns the keys for decryption.

@@ -76,11 +76,10 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Reseal { most } => JobOutcome::Resealed(reencrypt(*most, state, &job.ctx)),
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },
         Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
-        Work::Restore { archive } => {
+        Work::Restore { archive, tokens } => {
             let cipher = job.ctx.cipher.as_deref().filter(|_| state.stores_digests());
-            JobOutcome::Unpacked(
-                unpack(archive, cipher, &FreeSpace::beside(state, smallest_limit(&job.ctx))).map(Arc::new),
-            )
+            let unpacked = unpack(archive, cipher, &FreeSpace::beside(state, smallest_limit(&job.ctx)));
+            JobOutcome::Unpacked(unpacked.map(|unpacked| Arc::new(unpacked.opened_with(tokens))))
         }
     }
 }

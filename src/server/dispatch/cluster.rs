@@ -167,7 +167,6 @@ impl Server {
             self.peers.transfers(context!(self, now), |sent, _| sent.end_all());
         }
         self.drain_after_handover(now);
-        self.update_backup_role(now);
         if !self.peers.is_alone() {
             self.refresh_servers(now);
         }
@@ -226,7 +225,6 @@ impl Server {
             return;
         }
         self.ctx.is_leader = self.leader.serves();
-        self.update_backup_role(now);
         self.peers.look_at_secret(context!(self, now));
         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
         self.health.check_soon();

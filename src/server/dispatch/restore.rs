@@ -61,10 +61,11 @@ impl Server {
             audit::without_caller(context!(self, now), methods::OperatorSnapshotRestore::NAME, "", index);
         }
         match action {
-            RestoreAction::Unpack { run, archive } => {
+            RestoreAction::Unpack { run, archive, token } => {
                 // The history must yield now.
                 self.drive_tasks(now, crate::server::tasks::Input::Applied);
-                self.run_own(Work::Restore { archive }, JobPurpose::Restore(run));
+                let tokens = [token, self.settings.initial_token.clone()];
+                self.run_own(Work::Restore { archive, tokens }, JobPurpose::Restore(run));
             }
             RestoreAction::ReadKeys { id, carried, needed } => {
                 self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, carried, needed))
@@ -82,10 +83,9 @@ impl Server {
     }
 
     fn back_up_before_restore(&mut self, now: Instant, id: u64) {
-        let (state, meta) = snapshot::contents(&self.current_state.load_full(), &self.own_ctx(), false);
-        self.restores.limit_backup(now + backup::time_limit(&state));
-        let (state, history_bytes, at) = (Arc::new(state), snapshot::saved_history_bytes(&self.ctx), self.ctx.wall);
-        self.outputs.output(Output::SaveBeforeRestore(Box::new(RestoreBackup { id, state, history_bytes, meta, at })));
+        let contents = self.backup_contents(&self.current_state.load_full());
+        self.restores.limit_backup(now + backup::time_limit(&contents.state));
+        self.outputs.output(Output::SaveBeforeRestore(Box::new(RestoreBackup { id, contents })));
     }
 
     pub(super) fn on_saved_before_restore(&mut self, id: u64, result: Result<String, String>) {

@@ -92,7 +92,6 @@ impl Server {
                 self.lock_queue.order.end_pause();
                 self.on_lock_order_due(now);
                 self.peers.broadcast_status(context!(self, now));
-                self.update_backup_role(now);
             }
             Some(shutdown::ShutdownAction::Drain) => self.drain(now),
             Some(shutdown::ShutdownAction::HandBack(arrived_by)) => self.hand_back(now, arrived_by),
@@ -111,7 +110,6 @@ impl Server {
     fn drain(&mut self, now: Instant) {
         self.outputs.log(Level::Info, "closing server RPC connection: draining".to_owned());
         self.conns.is_draining = true;
-        self.update_backup_role(now);
         self.outputs.output(Output::StopAccepting);
         // HTTP responses from here on announce that their connection closes.
         self.conns.drain_http(now);

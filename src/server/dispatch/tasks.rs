@@ -1,11 +1,12 @@
 //! Drives the leader tasks and the key ring, and performs the actions that they request.
 
+mod backups;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::auth::identity::Signer;
 use crate::api::operator::recovery_key;
-use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{CallId, Index};
@@ -20,7 +21,6 @@ use crate::server::io::work::AppliedWrite;
 use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::{Step, Written};
-use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
 use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
@@ -82,18 +82,7 @@ impl Server {
                 let command = recovery_key::upkeep(&self.current_state.load_full(), &self.own_ctx());
                 self.propose_or_settle(now, command, WritePurpose::RecoveryKey);
             }
-            TaskAction::BackUp { keep, take: false } => {
-                self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
-            }
-            TaskAction::BackUp { keep, take: true } => {
-                let (state, meta) = snapshot::contents(&self.current_state.load_full(), &self.own_ctx(), false);
-                if snapshot::lacks_keys(&state, &meta) {
-                    self.outputs.log(log::Level::Warn, crate::wire::archive::LACKS_KEYS.to_owned());
-                }
-                let (state, at) = (Arc::new(state), self.ctx.wall);
-                let (history_bytes, meta) = (snapshot::saved_history_bytes(&self.ctx), Box::new(meta));
-                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, history_bytes, meta, at }));
-            }
+            TaskAction::BackUp => self.on_backup_due(now),
         }
     }
 
@@ -154,12 +143,6 @@ impl Server {
         {
             self.tasks.liveness.on_heartbeat(now, node_id, ttl, state.api_index().0);
         }
-    }
-
-    /// Starts or stops scheduled backups when leadership changes or shutdown begins.
-    pub(super) fn update_backup_role(&mut self, now: Instant) {
-        let leads = self.ctx.is_leader && !self.shutdown.is_stopping();
-        self.tasks.backups.lead(now, leads);
     }
 
     /// Starts generating the key that a call asked for, unless another is being generated.

@@ -86,6 +86,8 @@ pub enum Work {
     Restore {
         /// The archive.
         archive: Arc<Vec<u8>>,
+        /// The tokens that may open the archive's keys: the caller's, and the configured one.
+        tokens: [crate::base::secret::Token; 2],
     },
 }
 

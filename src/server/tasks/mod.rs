@@ -1,5 +1,5 @@
 //! The leader's background tasks: unlisting silent nodes, marking them down and purging them, expiring locks, tokens,
-//! sessions, enrolments and versions, re-encrypting variables under the newest key, and scheduling backups.
+//! sessions, enrolments and versions, and re-encrypting variables under the newest key. Every server schedules backups.
 //!
 //! Each task is a state machine that reads a [`TaskContext`] and emits actions. The result of a proposed write comes back
 //! with the write's purpose. No task knows the server, calls or connections.
@@ -122,8 +122,8 @@ pub(super) enum TaskAction {
     Reencrypt { run: u64, most: usize },
     /// Propose the recovery key under the newest key, for [`WritePurpose::RecoveryKey`].
     StoreRecoveryKey,
-    /// Scan the backup folder and, with `take`, take a backup.
-    BackUp { keep: usize, take: bool },
+    /// Tell [`Backups::begin`] about the state, and perform the step that it returns.
+    BackUp,
 }
 
 /// The queue of pending actions.
@@ -230,6 +230,7 @@ impl LeaderTasks {
                     self.serf_health.begin(at);
                     self.reencryption.forget_damage();
                 }
+                self.backups.on_applied(at.now, at.state.vital_index().0, at.state.api_index().0);
                 self.expiry.check(at, actions);
                 self.serf_health.check(at, &self.liveness, actions);
                 self.tokens.check(at, actions);

@@ -18,10 +18,12 @@ use ring::digest::{SHA256, digest};
 use self::free_space::FreeSpace;
 use self::plan::{Plan, Target};
 pub(in crate::server) use self::upload::{UPLOAD_IDLE, Upload};
+use crate::api::operator::carried_keys;
 use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::Index;
+use crate::base::secret::Token;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
@@ -72,11 +74,17 @@ pub(in crate::server) struct Options {
     /// Whether the present state is not saved first.
     no_backup: bool,
     recovery_key: Option<RecoveryKey>,
+    /// The token that may open the snapshot's keys instead: the given one, or else the caller's own.
+    token: Token,
 }
 
 impl From<SnapshotRestoreRequest> for Options {
-    fn from(SnapshotRestoreRequest { force, all, no_backup, recovery_key, .. }: SnapshotRestoreRequest) -> Options {
-        Options { force, all, no_backup, recovery_key: RecoveryKey::find_all(&recovery_key).next() }
+    fn from(
+        SnapshotRestoreRequest { force, all, no_backup, recovery_key: given, write }: SnapshotRestoreRequest,
+    ) -> Options {
+        let recovery_key = RecoveryKey::find_all(&given).next();
+        let token = Token(if given.is_empty() { write.auth_token } else { given });
+        Options { force, all, no_backup, recovery_key, token }
     }
 }
 
@@ -139,6 +147,14 @@ pub struct Unpacked {
     /// Whether the state's ACLs have been bootstrapped.
     has_acls: bool,
     meta: Meta,
+}
+
+impl Unpacked {
+    /// Decrypts the keys that the snapshot carries, if one of these tokens opens them. This is slow.
+    pub(in crate::server) fn opened_with(mut self, tokens: &[Token]) -> Unpacked {
+        self.meta.keyring = self.meta.keyring.map(|it| carried_keys::open_with_token(&it, tokens).unwrap_or(it));
+        self
+    }
 }
 
 impl fmt::Debug for Unpacked {
@@ -216,7 +232,7 @@ fn refusal(why: String) -> (u16, String) {
 /// An action that a restore asks the server to perform.
 pub(in crate::server) enum RestoreAction {
     /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
-    Unpack { run: u64, archive: Arc<Vec<u8>> },
+    Unpack { run: u64, archive: Arc<Vec<u8>>, token: Token },
     /// Store the `carried` keys. Then read the files of the `needed` ones, and report them to [`Restores::on_key_files`].
     ReadKeys { id: u64, carried: Vec<(String, KeyFile)>, needed: Vec<String> },
     /// Save the present state, and report the result to [`Restores::on_backup`].

@@ -34,7 +34,7 @@ macro_rules! sections {
 
         // The error "pattern requires `..`" means that a field of `State` has no row below and would be lost in
         // snapshots. Add the row, never the `..`.
-        const _: fn(&State) = |State { index: _, time_unix_nanos: _, $($($field: _,)?)* }| {};
+        const _: fn(&State) = |State { index: _, time_unix_nanos: _, access_index: _, $($($field: _,)?)* }| {};
     };
 }
 
@@ -109,6 +109,11 @@ impl State {
     /// Returns the number of rows in the tables that clients can list.
     pub fn row_count(&self) -> usize {
         SECTIONS.iter().map(|section| (section.listed_rows)(self)).sum()
+    }
+
+    /// Returns the index of the last change to any table.
+    pub(crate) fn changed_index(&self) -> u64 {
+        SECTIONS.iter().map(|section| (section.index)(self).0).max().unwrap_or(0)
     }
 
     /// Reconciles every table of this snapshot with the `current` state that it is about to replace.

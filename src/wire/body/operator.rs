@@ -194,7 +194,7 @@ wire_structs! {
         + {
             /// Whether a snapshot of the same cluster also brings back its policies, roles, tokens and history.
             all: bool = "All",
-            /// The recovery key that opens the snapshot's keys, unless it is the cluster's present one.
+            /// The recovery key or the token that opens the snapshot's keys, unless the cluster has it.
             recovery_key: String = "RecoveryKey",
             /// Whether to restore without saving the present state first.
             no_backup: bool = "NoBackup",

@@ -1,4 +1,4 @@
-//! Backups that the leader takes by itself (R8.16): at intervals, as many as are kept, read back, and good for a
+//! Backups that the servers take by themselves (R8.16): at intervals, as many as are kept, read back, and good for a
 //! restore.
 
 use std::fs;
@@ -6,7 +6,9 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::rig::cluster::{Cluster, Shape};
-use crate::rig::{self, Daemon, Setup, Value, eventually};
+use crate::rig::consul::Consul;
+use crate::rig::daemon::start_like_consul;
+use crate::rig::{self, Daemon, HttpClient, Setup, Value, eventually, own_address};
 
 const TAKEN: &str = "holdfast.backup.taken";
 const KEPT: &str = "holdfast.backup.kept";
@@ -37,6 +39,15 @@ fn mode(path: &Path) -> u32 {
 #[track_caller]
 fn until_at_least(daemon: &Daemon, metric: &str, value: f64) {
     eventually(metric, || (daemon.metric(metric) >= value).then_some(()));
+}
+
+#[track_caller]
+fn until_no_more_backups(daemon: &Daemon) {
+    eventually("the end of backups", || {
+        let before = daemon.metric(TAKEN);
+        rig::quiet_for(std::time::Duration::from_millis(1500));
+        (daemon.metric(TAKEN) == before).then_some(())
+    });
 }
 
 /// Other lines of configuration, put in force while it runs.
@@ -86,11 +97,7 @@ fn backups_follow_the_interval_and_retention_count() {
     assert_eq!((daemon.metric(KEPT), daemon.metric(DAMAGED), daemon.metric(FAILED)), (2.0, 0.0, 0.0));
 
     reconfigure(&daemon, "[backup]\nevery = \"0s\"");
-    eventually("the end of backups", || {
-        let before = daemon.metric(TAKEN);
-        rig::quiet_for(std::time::Duration::from_millis(1500));
-        (daemon.metric(TAKEN) == before).then_some(())
-    });
+    until_no_more_backups(&daemon);
     assert_eq!((daemon.metric(KEPT), daemon.metric("holdfast.backup.age")), (0.0, 0.0), "none are looked after");
     let newest = backups(&folder).pop().unwrap();
     assert_eq!(mode(&newest), 0o600);
@@ -216,22 +223,73 @@ fn a_backup_and_the_key_ring_make_a_new_server_of_the_same_state() {
 
 // R8.16
 #[test]
-fn only_the_current_leader_takes_backups() {
+fn each_server_takes_backups_unless_it_is_cut_off() {
     let mut cluster = Cluster::start(Shape::of(3).tables("[backup]\nevery = \"1s\"\nkeep = 3"));
-    let folder_of = |cluster: &Cluster, at: usize| folder(&cluster.servers[at].setup);
-    let first = eventually("a backup by the leader", || {
-        let leader = cluster.until_leader();
-        (!backups(&folder_of(&cluster, leader)).is_empty()).then_some(leader)
-    });
-    // One that never led has none. The line may be written later than the backup.
-    for at in (0..3).filter(|at| folder_of(&cluster, *at).exists()) {
-        cluster.daemon(at).log.until("cluster leadership acquired");
+    let index = cluster.put(cluster.until_leader(), "rig/kept", 7).unwrap();
+    for at in 0..3 {
+        until_backup_of(cluster.daemon(at), &folder(&cluster.servers[at].setup), index);
     }
-    let others = cluster.running_but(first);
-    cluster.kill(first);
-    let next = cluster.until_leader_of(&others);
-    let index = cluster.put(next, "rig/after", 7).unwrap();
-    until_backup_of(cluster.daemon(next), &folder_of(&cluster, next), index);
-    let old = backups(&folder_of(&cluster, first));
-    assert!(!old.is_empty(), "those of the old leader stay where they are");
+    let last = cluster.running_but(cluster.until_leader())[0];
+    cluster.running_but(last).into_iter().for_each(|at| cluster.kill(at));
+    until_no_more_backups(cluster.daemon(last));
+}
+
+#[test]
+fn servers_that_share_a_directory_take_each_backup_once() {
+    let shared = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::start(Shape::of(3).tables(&format!("[backup]\nevery = \"1h\"\ndir = {:?}", shared.path())));
+    (0..3).for_each(|at| cluster.daemon(at).until_metric(KEPT, 1.0));
+    let leader = cluster.until_leader();
+    let index = cluster.put(leader, "rig/kept", 7).unwrap();
+    cluster.daemon(leader).holdfast(&["operator", "keyring", "rotate"]).ok();
+    let newest = until_backup_of(cluster.daemon(leader), shared.path(), index + 1);
+    let bytes = fs::metadata(&newest).unwrap().len() as f64;
+    (0..3).for_each(|at| cluster.daemon(at).until_metric("holdfast.backup.size", bytes));
+    let total = |metric| (0..3).map(|at| cluster.daemon(at).metric(metric)).sum::<f64>();
+    eventually("the counters", || (total(TAKEN) == backups(shared.path()).len() as f64).then_some(()));
+    assert_eq!((total(FAILED), total(KEPT)), (0.0, 3.0));
+    (0..3).for_each(|at| cluster.kill(at));
+    assert!(backups(shared.path()).len() <= 2, "{:?}", backups(shared.path()));
+}
+
+fn container(dir: &Path, acl: &str) -> Daemon {
+    let acl = format!("-hcl=acl {{ enabled = true {acl} }}");
+    start_like_consul(own_address(), dir, &["-server", "-bootstrap", "-ui", &acl, "--set", "backup.every=1s"])
+}
+
+#[test]
+fn a_containers_backup_opens_with_its_token_or_else_health_asks_for_the_recovery_key() {
+    let volumes = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let with = container(volumes[0].path(), "tokens { initial_management = \"my-root\" }");
+    let without = container(volumes[1].path(), "");
+    let warns = |daemon: &Daemon| {
+        let health = HttpClient::dial(Consul::of(daemon).address).get("/ui/api/v1/holdfast/health");
+        health.text().contains("recovery_key_unsaved")
+    };
+    Consul::of(&with).with_token("my-root").ready();
+    let index = with.holdfast_as("my-root", &["--json", "var", "put", "app/db", "k=s3cret"]).json()["index"].take();
+    let (kept, token) = (with.setup.folder().join("kept.snap"), with.setup.folder().join("token"));
+    let scheduled = until_backup_of(&with, &volumes[0].path().join("holdfast/backups"), index.as_u64().unwrap());
+    fs::copy(scheduled, &kept).unwrap();
+    assert_eq!((&inspect(&with, &kept).unwrap()["readable_secrets"], warns(&with)), (&false.into(), false));
+    let [kept, token] = [&kept, &token].map(|path| path.to_str().unwrap());
+    let export = ["var", "export", "--snapshot", kept, "--keyring", token, "app"];
+    fs::write(token, "another\n").unwrap();
+    assert!(with.holdfast(&export).failed(2).contains("management token"));
+    fs::write(token, "my-root\n").unwrap();
+    assert!(with.holdfast(&export).out.contains("s3cret"));
+
+    eventually("the warning", || warns(&without).then_some(()));
+    without.log.until("backup taken");
+    let root = without.holdfast(&["--json", "acl", "bootstrap"]).out;
+    let root = serde_json::from_str::<Value>(&root).unwrap()["secret"].as_str().unwrap().to_owned();
+    without.holdfast_as(&root, &["operator", "keyring", "recovery-key"]).ok();
+    eventually("the end of the warning", || (!warns(&without)).then_some(()));
+
+    let refused = without.holdfast_as(&root, &["operator", "snapshot", "restore", kept]);
+    assert!(refused.failed(1).contains("management token"));
+    let restored = without.holdfast_as(&root, &["operator", "snapshot", "restore", "--keyring", token, kept]);
+    assert_eq!(restored.status, Some(0), "{restored:?}");
+    eventually("the variable", || without.holdfast_as("my-root", &["var", "get", "app/db"]).out.find("s3cret"));
 }

@@ -17,22 +17,11 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::rig::consul::Consul;
-use crate::rig::daemon::{Log, program};
+use crate::rig::daemon::start_like_consul as start;
 use crate::rig::dns::until_dig;
 use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address, require, until};
 
 const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
-
-/// Starts the program with `rpc` as its address for servers, and with ports of its own for its clients.
-fn start(rpc: SocketAddr, dir: &Path, flags: &[&str]) -> Daemon {
-    let mut command = program();
-    command.args(["agent", &format!("-bind={}", rpc.ip()), &format!("-server-port={}", rpc.port())]);
-    command.args([format!("-node=n{}", rpc.port()), format!("-client={}", rpc.ip())]).arg("-data-dir").arg(dir);
-    command.args(["http", "dns"].map(|name| format!("-{name}-port={}", own_address().port()))).args(flags);
-    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let log = Log::read(child.stderr.take().unwrap());
-    Daemon { setup: Setup::new(""), child, log, rpc, http: rpc, start_time: Duration::ZERO }
-}
 
 fn status(consul: &Consul, method: &str, path: &str, headers: &[&str], body: &str) -> u16 {
     HttpClient::dial(consul.address).request(method, path, headers, body.as_bytes()).status

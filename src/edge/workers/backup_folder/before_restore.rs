@@ -10,7 +10,6 @@ use crate::edge::sys::panics::{catch_panic, lock};
 use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 use crate::server::tasks::backups::BackupOwner;
 use crate::server::tasks::restore::backup::RestoreBackup;
-use crate::state::State;
 
 use super::{BackupFile, BackupFolder, ONE_SECOND_NANOS};
 
@@ -44,11 +43,11 @@ impl BackupFolder {
 
     /// Writes and verifies the file, removes the surplus ones, and returns the file's absolute path.
     fn save_before_restore(&self, backup: RestoreBackup, owner: &BackupOwner) -> Result<String, String> {
-        let RestoreBackup { state, history_bytes, meta, at, .. } = backup;
+        let (at, (state, meta)) = (backup.contents.at, backup.contents.finish());
         let mut troubles = Vec::new();
-        let found = self.look(0, owner, at, &mut troubles)?;
-        let state = State::clone(&state).with_history_within(history_bytes);
-        let (file, _) = self.take(&found, &state, (owner.mark(meta), owner.tag()), at)?;
+        self.make()?;
+        let found = self.list(owner, at, &mut troubles)?;
+        let (file, _) = self.take(&found, &state, (owner.mark(meta), owner.tag()), at, false)?;
         surplus(&found.all, &file).for_each(|old| self.remove(&old.name, &mut troubles));
         troubles.iter().for_each(|trouble| warn!(target: "holdfast::server", "backups: error={trouble:?}"));
         let path = self.path.join(&file.name);
@@ -72,7 +71,7 @@ mod tests {
     fn the_newest_files_and_the_first_of_the_day_stay() {
         let aged = |hours: i64| {
             let at = WallTime::from_unix_nanos((1000 - hours) * 3600 * ONE_SECOND_NANOS);
-            BackupFile { is_past: true, at, name: hours.to_string() }
+            BackupFile { is_past: true, at, name: hours.to_string(), index: 0, is_extra: false }
         };
         for (hours, removed) in
             [([1, 2, 3, 4, 5, 6, 30], vec!["5", "30"]), ([25, 26, 27, 28, 29, 30, 31], vec!["29", "30", "31"])]

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use super::super::snapshot_out::tests::large_state;
 use super::*;
+use crate::base::id::{Index, Term};
 use crate::server::tasks::restore::look_through;
 use crate::wire::archive::{Configuration, Server};
+use crate::wire::entry::{Command, Entry};
 
 const KEEP: usize = 3;
 /// 2026-11-22 03:15:00.
@@ -42,19 +44,19 @@ impl Rig {
     }
 
     fn take(&self, seconds: i64) -> BackupReport {
-        let meta = Meta { index: self.state.index().0, term: 2, ..Meta::default() };
+        self.take_for(Occasion::Interval(Some(WallTime::from_unix_nanos(i64::MAX))), self.state.index().0, seconds)
+    }
+
+    /// Asks for the backup of a state that has reached `index`.
+    fn take_for(&self, occasion: Occasion, index: u64, seconds: i64) -> BackupReport {
+        let mut state = State::clone(&self.state);
+        if index > state.index().0 {
+            state.apply(Index(index), Term(2), &Entry { time_unix_nanos: 5, session: None, command: Command::Noop });
+        }
+        let (state, meta) = (Arc::new(state), Meta { index, term: 2, ..Meta::default() });
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        self.backups.perform(
-            BackupRequest::Take {
-                keep: KEEP,
-                state: Arc::clone(&self.state),
-                history_bytes: u64::MAX,
-                meta: Box::new(meta),
-                at,
-            },
-            &self.owner,
-            at,
-        )
+        let contents = Box::new(BackupContents { state, history_bytes: u64::MAX, meta, for_token: None, at });
+        self.backups.perform(BackupRequest::Take { keep: KEEP, occasion, contents }, &self.owner, at)
     }
 
     fn name(&self, time: &str) -> String {
@@ -93,6 +95,7 @@ fn retention_keeps_the_configured_count_and_ignores_other_files() {
     assert_eq!(mode(&rig.backups.path), 0o700);
     let foreign = [
         "notes.txt",
+        "before-restore-west-20200101T000000Z-7.snap",
         "holdfast-west-20261122T031500Z-7.snap.old",
         "holdfast-east-20200101T000000Z-7.snap",
         "holdfast-west-far-20200101T000000Z-7.snap",
@@ -152,6 +155,39 @@ fn damaged_backup_is_reported_and_displaces_no_good_one() {
     assert_eq!(report.newest.unwrap().file, rig.path(&names[3]).display().to_string());
 }
 
+// R8.16
+#[test]
+fn extra_backups_push_out_only_each_other_and_go_with_the_regular_ones_of_their_time() {
+    let rig = Rig { state: Arc::default(), ..Rig::new() };
+    let regular = |index: u64| rig.take_for(Occasion::Interval(rig.look().regular_at), index, index as i64 * 60);
+    let kept = || rig.names().iter().map(|name| parse_name("holdfast", "west", name).unwrap().1).collect::<Vec<_>>();
+    assert!((1..=3).all(|index| regular(index).taken));
+    assert!((4..=9).all(|index| rig.take_for(Occasion::Change(index), index, index as i64 * 60).taken));
+    assert_eq!(kept(), [1, 2, 3, 7, 8, 9]);
+    let report = rig.look();
+    assert_eq!((report.good, report.regular_at.unwrap().unix_seconds()), (3, START_SECONDS + 180));
+    assert!(report.newest.unwrap().file.ends_with("-9-extra.snap"));
+    assert!((10..=11).all(|index| regular(index).taken));
+    assert_eq!(kept(), [3, 7, 8, 9, 10, 11]);
+    assert!(regular(12).taken);
+    assert_eq!(kept(), [10, 11, 12]);
+}
+
+#[test]
+fn servers_that_share_the_directory_write_a_backup_once_and_never_an_older_state() {
+    let rig = Rig { state: Arc::default(), ..Rig::new() };
+    for (occasion, index) in [(Occasion::Interval(None), 5), (Occasion::Change(7), 8)] {
+        let reports = thread::scope(|scope| {
+            [(); 3].map(|()| scope.spawn(|| rig.take_for(occasion, index, 0))).map(|thread| thread.join().unwrap())
+        });
+        assert_eq!(reports.iter().filter(|report| report.taken).count(), 1, "{reports:?}");
+        assert!(reports.iter().all(|it| it.error.is_none() && it.newest.as_ref().unwrap().index == index));
+    }
+    assert!(!rig.take_for(Occasion::Interval(rig.look().regular_at), 6, 9).taken);
+    assert_eq!(rig.names().len(), 2);
+    assert!(rig.take_for(Occasion::Change(6), 6, 600).taken, "the cluster has lost entries");
+}
+
 #[test]
 fn backups_of_another_cluster_are_not_counted_removed_or_overwritten() {
     let mut rig = Rig::new();
@@ -161,7 +197,7 @@ fn backups_of_another_cluster_are_not_counted_removed_or_overwritten() {
     let former = contents(&rig);
     // A recovery keeps the server's ID.
     rig.owner = BackupOwner::new("new", vec!["s1".to_owned()]);
-    assert_eq!(rig.look(), BackupReport { looked: true, ..BackupReport::default() });
+    assert_eq!(rig.look(), BackupReport { looked: true, has_foreign: true, ..BackupReport::default() });
     assert_eq!([120, 600, 660, 720].map(|seconds| rig.take(seconds).good), [1, 2, 3, 3]);
     assert!(contents(&rig).starts_with(&former));
     // The cluster is still the same when it has none of its first servers.
@@ -179,7 +215,7 @@ fn a_backup_of_an_earlier_version_belongs_to_the_cluster_of_its_servers() {
         let configuration = Configuration { servers: vec![Server { id: id.to_owned(), ..Server::default() }] };
         let meta = Meta { id: "2-7-9".to_owned(), index: rig.state.index().0, configuration, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        rig.backups.take(&found, &rig.state, (meta, ""), at).unwrap();
+        rig.backups.take(&found, &rig.state, (meta, ""), at, false).unwrap();
     }
     assert!(rig.look().newest.unwrap().file.ends_with(&rig.name("031500")));
     (2..5).for_each(|nth| drop(rig.take(nth * 60)));
@@ -204,7 +240,7 @@ fn a_backup_that_appears_after_the_listing_is_not_overwritten() {
     fs::write(rig.path(&rig.name("031500")), "theirs").unwrap();
     let meta = Meta { index: rig.state.index().0, ..Meta::default() };
     let at = WallTime::from_unix_nanos(START_SECONDS * ONE_SECOND_NANOS);
-    let (file, _) = rig.backups.take(&BackupListing::default(), &rig.state, (meta, "tag"), at).unwrap();
+    let (file, _) = rig.backups.take(&BackupListing::default(), &rig.state, (meta, "tag"), at, false).unwrap();
     assert_eq!((file.name, file.at.unix_seconds()), (rig.name("031501"), START_SECONDS + 1));
     assert_eq!(fs::read_to_string(rig.path(&rig.name("031500"))).unwrap(), "theirs");
 }

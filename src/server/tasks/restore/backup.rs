@@ -1,12 +1,10 @@
 //! The backup that the leader takes before a restore, so that the restore can be taken back.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::operator::snapshot::RESTORE_FAILED;
-use crate::base::time::WallTime;
+use crate::server::tasks::backups::BackupContents;
 use crate::state::State;
-use crate::wire::archive::Meta;
 
 /// Time that the backup of an empty state may take. A file system that hangs must not block all restores.
 const TIME_MIN: Duration = Duration::from_secs(60);
@@ -16,12 +14,7 @@ const TIME_MIN: Duration = Duration::from_secs(60);
 pub struct RestoreBackup {
     /// The restore that waits for it.
     pub id: u64,
-    pub(crate) state: Arc<State>,
-    /// The most history of variables to save, in bytes.
-    pub(crate) history_bytes: u64,
-    pub(crate) meta: Meta,
-    /// Timestamp for the file name.
-    pub(crate) at: WallTime,
+    pub(crate) contents: BackupContents,
 }
 
 /// Returns the time limit for the backup of `state`, which allows a second for each MiB.

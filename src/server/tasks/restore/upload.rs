@@ -39,8 +39,9 @@ impl Restores {
         let Phase::Receiving(bytes, _) = &mut restore.phase else { return };
         let archive = Arc::new(std::mem::take(bytes));
         restore.phase = Phase::Unpacking(run, archive.len() as u64);
+        let token = restore.options.token.clone();
         self.run = run;
-        self.actions.push_back(RestoreAction::Unpack { run, archive });
+        self.actions.push_back(RestoreAction::Unpack { run, archive, token });
     }
 
     /// Consumes more bytes of an upload.

@@ -40,6 +40,8 @@ pub(in crate::server) struct Reloads {
     next_for_services: Vec<CallId>,
     /// The work that the waiting calls ask of the next reload.
     next: ServicesReload,
+    /// Whether the last reload that has begun stores a token.
+    has_token: bool,
 }
 
 impl Reloads {
@@ -91,6 +93,11 @@ impl Reloads {
         self.await_services_reload(cx, id);
     }
 
+    /// Whether the reload in progress stores a token of `agent/token/default`.
+    pub(in crate::server) fn is_setting_token(&self) -> bool {
+        self.for_services.is_some() && self.has_token
+    }
+
     fn await_services_reload(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
         let now = cx.now;
         self.next_for_services.retain(|other| is_waiting(cx.calls, *other));
@@ -103,7 +110,7 @@ impl Reloads {
     fn start_services_reload(&mut self, cx: &mut ServerContext<'_>) {
         let (served, next) = (&mut self.for_services, &mut self.next_for_services);
         if served.is_none() && !next.is_empty() {
-            *served = Some(std::mem::take(next));
+            (*served, self.has_token) = (Some(std::mem::take(next)), self.next.default_token.is_some());
             cx.outputs.output(Output::ReloadServices(std::mem::take(&mut self.next)));
         }
     }

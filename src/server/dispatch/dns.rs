@@ -6,14 +6,15 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::{Next, context};
 use crate::server::dispatch::settle::Stage;
-use crate::server::dns::{Client, OLD_AFTER};
+use crate::server::dns::{Client, OLD_AFTER, is_anonymous};
 use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
 
 impl Server {
-    /// Takes the token of a reload. Only the replacement of one token by another waits for the servers' verdict.
-    pub(super) fn reload_dns_token(&mut self, now: Instant, token: Token) {
-        if token.0.is_empty() || self.settings.dns_token.0.is_empty() {
+    /// Takes the token of a reload. Only the replacement of one token by another from a file waits for the servers'
+    /// verdict: the caller of `agent/token/default`, by whom a token `is_ordered`, is told that it is in use.
+    pub(super) fn reload_dns_token(&mut self, now: Instant, token: Token, is_ordered: bool) {
+        if is_ordered || is_anonymous(&token) || is_anonymous(&self.settings.dns_token) {
             self.settings.dns_token = token.clone();
             self.dns.found.clear();
         }

@@ -286,7 +286,7 @@ impl Server {
         self.settings.recursion = reload.recursion;
         self.dns.recursors.on_reload();
         self.settings.recovery_token = reload.recovery_token;
-        self.reload_dns_token(now, reload.dns_token);
+        self.reload_dns_token(now, reload.dns_token, false);
         self.http.info.consul_token.0 = reload.consul_token.0;
         if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {
             if self.relay.is_none() {

@@ -29,6 +29,7 @@ use crate::base::service::zone::DEFAULT_DOMAIN;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::wire::body::catalog::{CatalogRequest, Endpoints, view};
+use crate::wire::body::consul_acl::ANONYMOUS_SECRET;
 use crate::wire::body::query::{QueryOptions, RouteFields};
 use crate::wire::methods::{self};
 
@@ -118,7 +119,13 @@ fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
 }
 
 fn options(settings: &Settings, token: &Token) -> QueryOptions {
-    QueryOptions { region: settings.region.clone(), auth_token: token.0.clone(), ..QueryOptions::default() }
+    let auth_token = if is_anonymous(token) { String::new() } else { token.0.clone() };
+    QueryOptions { region: settings.region.clone(), auth_token, ..QueryOptions::default() }
+}
+
+/// Whether a token stands for none, as the secret of Consul's anonymous token does.
+pub(super) fn is_anonymous(token: &Token) -> bool {
+    matches!(&*token.0, "" | ANONYMOUS_SECRET)
 }
 
 /// Returns a call that the DNS port makes.
@@ -301,7 +308,7 @@ impl Dns {
             }
             // As in Consul, a name that callers without a token may not read does not exist. A token that is refused
             // is a fault, for which a resolver should ask another server.
-            let is_hidden = is_denied && cx.settings.dns_token.0.is_empty();
+            let is_hidden = is_denied && is_anonymous(&cx.settings.dns_token);
             let response = if is_hidden { question.no_name(zone(cx.settings)) } else { question.failure() };
             self.send(cx, client, response, if is_denied { "denied" } else { "failed" });
         }

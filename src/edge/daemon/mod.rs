@@ -257,7 +257,9 @@ fn serve(
         reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,
         succession: None,
-        bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
+        bootstrap_reset: config.acl_enabled.then(|| {
+            BootstrapReset::new(folder.path(), config.node.former.as_ref().map(|former| former.data_dir.as_path()))
+        }),
         inbox,
         own_server: None,
         own_agent: config.is_half.then_some(own_agent),

@@ -182,7 +182,7 @@ fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<St
     all.overrides.set.retain(|set| !is_among(AGENT_KEYS, set));
     let mut config = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() }.read()?;
     (config.given.cluster, config.given.initial, config.is_half) = (all.secrets.cluster, all.secrets.initial, true);
-    config.like_consul.has_consul_membership = true;
+    (config.like_consul.has_consul_membership, config.node.former) = (true, all.former);
     Ok(config)
 }
 

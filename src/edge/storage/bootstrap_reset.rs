@@ -8,28 +8,48 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::encoding;
-use crate::edge::storage::files::read_start;
+use crate::edge::storage::files::{SERVER_ID_FILE, read_start};
 use crate::server::io::{Job, Work};
 
 /// Maximum number of bytes read, which is more than any index needs.
 const FILE_BYTES_MAX: u64 = 64;
 
+const NAME: &str = "acl-bootstrap-reset";
+
 /// Possible locations of the reset file.
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapReset {
-    places: [PathBuf; 2],
+    data_dir: PathBuf,
+    consul_dir: Option<PathBuf>,
 }
 
 impl BootstrapReset {
-    /// Looks for the file in `<data_dir>/server`, as Nomad does, and in `data_dir` itself.
-    pub(crate) fn new(data_dir: &Path) -> BootstrapReset {
-        const NAME: &str = "acl-bootstrap-reset";
-        BootstrapReset { places: [data_dir.join("server").join(NAME), data_dir.join(NAME)] }
+    /// Looks for the file in `<data_dir>/server`, as Nomad does, in `data_dir` itself, and in the `-data-dir` of
+    /// `holdfastd agent`, as Consul does.
+    pub(crate) fn new(data_dir: &Path, consul_dir: Option<&Path>) -> BootstrapReset {
+        BootstrapReset { data_dir: data_dir.to_owned(), consul_dir: consul_dir.map(Path::to_owned) }
     }
 
-    /// Returns the index from the first file that exists and holds a nonzero number.
+    /// Returns the result for each place.
+    fn indexes(&self) -> impl Iterator<Item = Result<Option<u64>, String>> {
+        let own = [self.data_dir.join("server"), self.data_dir.clone()].map(|dir| index_in(&dir.join(NAME)));
+        own.into_iter().chain(self.consul_dir.as_ref().map(|dir| self.index_at_consuls_place(&dir.join(NAME))))
+    }
+
+    /// A file that was meant for Consul could have this cluster's index by chance, and let anybody bootstrap.
+    fn index_at_consuls_place(&self, path: &Path) -> Result<Option<u64>, String> {
+        let written = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+        match index_in(path)? {
+            Some(_) if written(path) < written(&self.data_dir.join(SERVER_ID_FILE)) => {
+                Err("it is from before holdfast's first start in that directory; write it again".to_owned())
+            }
+            index => Ok(index),
+        }
+    }
+
+    /// Returns the highest index in the files. Reset indexes only rise, so a used file hides no new one.
     pub(crate) fn read(&self) -> Option<u64> {
-        self.places.iter().find_map(|path| index_in(path).ok()?)
+        self.indexes().filter_map(|index| index.ok()?).max()
     }
 
     /// Gives a job of ACL.Bootstrap the current content of the file, or the reason why it cannot be used.
@@ -39,7 +59,7 @@ impl BootstrapReset {
         }
         let ctx = Arc::make_mut(&mut job.ctx);
         ctx.acl_bootstrap_reset = self.read();
-        ctx.acl_bootstrap_reset_fault = self.places.iter().find_map(|path| index_in(path).err());
+        ctx.acl_bootstrap_reset_fault = self.indexes().find_map(Result::err);
     }
 }
 
@@ -69,7 +89,7 @@ mod tests {
     #[test]
     fn reset_index_is_read_from_its_file() {
         let folder = tempfile::tempdir().unwrap();
-        let reset = BootstrapReset::new(folder.path());
+        let reset = BootstrapReset::new(folder.path(), None);
         assert_eq!(reset.read(), None);
         let top = folder.path().join("acl-bootstrap-reset");
         for (text, number) in [

@@ -150,10 +150,34 @@ fn a_name_that_the_token_may_not_read_does_not_exist() {
     root.request("PUT", "acl/policy", json!({ "Name": "web", "Rules": rules }).to_string());
     let token = root.request("PUT", "acl/token", json!({ "Policies": [{ "Name": "web" }] }).to_string()).json();
     assert_eq!((register(&root, "db", 2), register(&root, "web", 1)), (200, 200));
-    let body = json!({ "Token": token["SecretID"] }).to_string();
-    assert_eq!(root.request("PUT", "agent/token/default", body).status, 200);
-    until_dig(&agent, "web", Ok(vec![1]));
-    until_dig(&agent, "db", Err(3));
+    let set = |secret: &Value| {
+        assert_eq!(root.request("PUT", "agent/token/default", json!({ "Token": secret }).to_string()).status, 200);
+    };
+    let blind = root.request("PUT", "acl/token", "{}").json();
+    for withdrawal in [&json!("anonymous"), &blind["SecretID"]] {
+        set(&token["SecretID"]);
+        until_dig(&agent, "web", Ok(vec![1]));
+        until_dig(&agent, "db", Err(3));
+        set(withdrawal);
+        until_dig(&agent, "web", Err(3));
+    }
+}
+
+#[test]
+fn the_reset_file_counts_in_consuls_directory_unless_it_is_left_from_consul() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_agent, root) = start_with_policy(own_address(), dir.path(), &[]);
+    let bootstrap = || root.with_token("").request("PUT", "acl/bootstrap", "");
+    let (refusal, file) = (bootstrap().text(), dir.path().join("acl-bootstrap-reset"));
+    let index: String = refusal.chars().filter(char::is_ascii_digit).collect();
+    fs::write(&file, &index).unwrap();
+    fs::File::open(&file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert!(bootstrap().text().contains("write it again"));
+    // A used file in the other place hides nothing.
+    fs::write(dir.path().join("holdfast/acl-bootstrap-reset"), "1").unwrap();
+    fs::write(&file, &index).unwrap();
+    assert_eq!(bootstrap().status, 200);
+    assert_ne!(bootstrap().status, 200);
 }
 
 #[test]

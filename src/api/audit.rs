@@ -89,6 +89,8 @@ pub(super) const COMMON: Audit = Audit::with(&[]);
 pub(super) const NAMESPACED: Audit = COMMON.in_namespace();
 /// Like [`COMMON`], for a method whose every call is recorded.
 pub(super) const ALWAYS: Audit = COMMON.records(Recorded::Always);
+/// For a method that hands out all values below a prefix.
+pub(super) const TREE: Audit = Audit::with(&[Field::Name("Prefix")]).records(Recorded::Always);
 /// For a method about a session, whose ID is a number rather than a string.
 pub(super) const SESSION: Audit = Audit::with(&[Field::Number("ID")]);
 

@@ -11,7 +11,7 @@ use super::acl::{self, one_time, token_write};
 use super::answer::{Call, into_outcome};
 use super::audit::Field::{AllNames, KeyOps, MapKeys, Name, Objects, Secret, Var, VarOps};
 use super::audit::Recorded::{Afterwards, Always, AsIgnored, WithLockIds, WithValues};
-use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
+use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION, TREE};
 use super::enrolment::{self, admin};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
@@ -399,7 +399,7 @@ methods! {
     VariableHistory Heavy small(cost::never) => var::history::list, "variables:read" new, NAMESPACED;
     VariableHistoryErase Light => var::history::erase, "variables:history, and destroy" new, NAMESPACED;
     VariableVersion Light => var::history::read, "variables:history" new, NAMESPACED.records(Always);
-    VariablesAt Heavy small(cost::never) => var::history::tree::past, "filtered" new, NAMESPACED.records(Always);
+    VariablesAt Heavy small(cost::never) => var::history::tree::past, "filtered" new, TREE.in_namespace();
     VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, "filtered" new, NAMESPACED;
     VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => var::history::tree::stat, "filtered" new,
         NAMESPACED;
@@ -503,8 +503,8 @@ streaming_methods! {
     EventStream events => event::stream, |_, _, _| true, "node:read and others", COMMON;
     FileSystemLogs => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
     FileSystemStream => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
-    KvExport downloads of_consul => export::stream, export::may_go_on, "filtered" new, ALWAYS;
-    VariablesExport downloads => export::stream, export::may_go_on, "filtered" new, COMMON;
+    KvExport downloads of_consul => export::stream, export::may_go_on, "filtered" new, TREE;
+    VariablesExport downloads => export::stream, export::may_go_on, "filtered" new, TREE.in_namespace();
     OperatorSnapshotRestore uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
     OperatorSnapshotSave downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
 }

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use crate::process::start::with_acls;
 use crate::rig::cluster::{Cluster, Shape, SmallDisk};
 use crate::rig::consul::Consul;
-use crate::rig::{Daemon, HttpClient, eventually, json};
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json};
 
 const CONSUL: &str = "[listen]\nconsul = '127.0.0.1:0'\n";
 
@@ -50,6 +50,24 @@ fn an_export_of_variables_is_the_state_at_one_index() {
     write("before");
     let export = export_around(&daemon, &["var", "export"], || write("after"));
     assert_eq!((export.matches("before").count(), export.matches("vvvv\"").count()), (2, 600));
+}
+
+#[test]
+fn every_read_of_a_tree_leaves_an_audit_line_with_its_prefix() {
+    let setup = Setup::new("");
+    let audit = setup.folder().join("audit.json");
+    let daemon = setup.config(&format!("{CONSUL}[audit]\nfile = {audit:?}\n")).start().with_keys();
+    assert!(Consul::of(&daemon).put("app/a", "s3cret"));
+    daemon.holdfast(&["var", "put", "app/db", "password=s3cret"]).ok();
+    daemon.holdfast(&["var", "export", "app/"]).ok();
+    daemon.holdfast(&["kv", "export", "app/"]).ok();
+    daemon.holdfast(&["var", "undo", "--recursive", "--since", "10m", "--yes", "app/"]);
+    for method in ["Holdfast.VariablesExport", "Holdfast.KVExport", "Holdfast.VariablesAt"] {
+        let line = eventually(method, || {
+            fs::read_to_string(&audit).ok()?.lines().find(|line| line.contains(method)).map(str::to_owned)
+        });
+        assert!(line.contains(r#""namespace":"default","objects":["app/"]"#) && !line.contains("s3cret"), "{line}");
+    }
 }
 
 #[test]

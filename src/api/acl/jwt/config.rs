@@ -180,6 +180,10 @@ impl JwtConfig {
             time => time.as_f64().map(|it| Some(it).filter(|it| *it != 0.0)).ok_or("one of its times is no number"),
         };
         let (issued, begins, ends) = (time("iat")?, time("nbf")?, time("exp")?);
+        // OpenID Connect Core 1.0, section 2.
+        if of_url.is_some() && ends.is_none() {
+            return Err("it has no exp");
+        }
         let ([lifetime, lead, skew], now) = (self.leeways, now.unix_seconds() as f64);
         let start = issued.into_iter().chain(begins).reduce(f64::max);
         let ends = ends.or(start.map(|start| start + lifetime)).ok_or("it has none of exp, nbf and iat")?;

@@ -72,6 +72,8 @@ fn claims_are_checked_as_in_consul() {
         (&strict, json!({ "iat": 990 }), ""),
         (&strict, json!({ "iat": 989 }), "expired"),
         (&discovered, json!({ "iss": "https://i", "aud": "a", "exp": 2000 }), ""),
+        (&discovered, json!({ "iss": "https://i", "iat": 1000 }), "no exp"),
+        (&discovered, json!({ "iss": "https://i", "nbf": 1000, "exp": 0 }), "no exp"),
         (&discovered, json!({ "iss": "https://j", "exp": 2000 }), "another issuer"),
     ] {
         let now = WallTime::from_unix_nanos(1000 * 1_000_000_000);

@@ -28,7 +28,6 @@ const MANAGEMENT_POLICY_NAME: &str = "global-management";
 const BATCH_BYTES: usize = 256 * 1024;
 const OWN: &str = "One of holdfast's management tokens has the same secret, so the token's programs go on working.";
 const REFUSED: &str = "holdfast refuses the token. Its programs need another one.";
-const REFUSED_RULE: &str = "holdfast refuses the binding rule, so logins lack what it binds.";
 
 /// One of the objects. It has no `Debug`, because a token has its secret.
 #[derive(Clone)]
@@ -143,6 +142,15 @@ impl Table {
         reply.binding_rules.into_iter().for_each(|it| table.put(it.modify_index, Object::Rule(it)));
         reply.tokens.into_iter().for_each(|it| table.put(it.modify_index, Object::Token(it)));
         Ok(table)
+    }
+
+    fn get(&self, name: &Name) -> Option<&Object> {
+        self.objects.get(name).map(|(object, _)| object)
+    }
+
+    /// Returns the lengths of the units of some steps. Only a unit that exceeds one write is split.
+    fn unit_lengths(&self, steps: &[Change<Object>]) -> impl Iterator<Item = usize> {
+        acl_order::units(steps, move |name| self.get(name)).flat_map(|unit| unit.chunks(MAX_CHANGES)).map(<[_]>::len)
     }
 
     fn put(&mut self, index: u64, object: Object) {
@@ -266,7 +274,7 @@ pub(super) fn copy(
     journal: &mut Journal,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let steps = acl_order::steps(plan.changes, |name| table.objects.get(name).map(|(object, _)| object));
+    let steps = acl_order::steps(plan.changes, |name| table.get(name));
     run.progress.begin_objects("Copying policies, roles and tokens", steps.len());
     let mut rest = steps.as_slice();
     while !rest.is_empty() {
@@ -283,8 +291,16 @@ pub(super) fn copy(
             let must_lead = change.name.kind == Kind::Method && change.new.is_none();
             had_room && (names.is_empty() || !must_lead) && names.insert(change.name.clone())
         };
+        let room = rest.iter().take(MAX_CHANGES).take_while(fits).count();
+        let mut length = 0;
+        for unit in table.unit_lengths(rest) {
+            if length > 0 && length + unit > room {
+                break;
+            }
+            length += unit;
+        }
         let batch;
-        (batch, rest) = rest.split_at(rest.iter().take(MAX_CHANGES).take_while(fits).count());
+        (batch, rest) = rest.split_at(length);
         if batch.iter().any(|change| change.old.is_some()) {
             table.verify_batch(run, batch)?;
         }
@@ -316,10 +332,10 @@ fn write(
         return Ok(());
     };
     let why = rejection(error)?;
+    let units: Vec<usize> = table.unit_lengths(batch).collect();
     match batch {
-        [change] if matches!(change.name.kind, Kind::Token | Kind::Rule) && change.name.id != ANONYMOUS_ACCESSOR => {
-            let meaning = if change.name.kind == Kind::Token { REFUSED } else { REFUSED_RULE };
-            report.omit(meaning, format_args!("{}: {why}", change.name));
+        [change] if change.name.kind == Kind::Token && change.name.id != ANONYMOUS_ACCESSOR => {
+            report.omit(REFUSED, format_args!("{}: {why}", change.name));
             report.uncount(change);
             if change.old.is_none() || change.new.is_none() {
                 return Ok(());
@@ -329,9 +345,14 @@ fn write(
             report.count_one(&deletion);
             write(run, table, &[deletion], journal, report)
         }
-        // A token without one of its policies may be allowed more than in Consul. The anonymous one cannot be deleted.
-        [change] => Err(Failure::Other(format!("holdfast refuses the {}: {why}; change it in Consul", change.name))),
-        _ => batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| write(run, table, half, journal, report)),
+        // Without a policy or a rule, a token may be allowed more than in Consul. The anonymous one cannot be deleted.
+        [change, ..] if units.len() == 1 => {
+            Err(Failure::Other(format!("holdfast refuses the {}: {why}; change it in Consul", change.name)))
+        }
+        _ => {
+            let (first, second) = batch.split_at(units.iter().take(units.len() / 2).sum());
+            [first, second].into_iter().try_for_each(|half| write(run, table, half, journal, report))
+        }
     }
 }
 

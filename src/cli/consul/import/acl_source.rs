@@ -60,10 +60,7 @@ pub(super) fn read(
     // In this order, every link is to an object that is read, or that has been deleted.
     let (tokens, roles, policies) = (consul.get("acl/tokens")?, consul.get("acl/roles")?, consul.get("acl/policies")?);
     run.progress.begin_objects("Reading Consul's policies and tokens", items(&policies).len() + items(&tokens).len());
-    let objects = auth_source::read(consul, report)?;
     let mut reader = Reader::new(&source.datacenter, report);
-    reader.is_copied.extend(objects.iter().map(|object| (object.name(), true)));
-    reader.objects = objects;
     for listed in items(&policies) {
         if let Some(policy) = read_one(consul, "policy", text(listed, "ID"))? {
             reader.policy(&policy);
@@ -75,6 +72,9 @@ pub(super) fn read(
         run.progress.add(1);
     }
     items(&roles).iter().for_each(|role| reader.role(role));
+    let of_logins = auth_source::read(consul, &reader.omitted, reader.report)?;
+    reader.is_copied.extend(of_logins.iter().map(|object| (object.name(), true)));
+    reader.objects.extend(of_logins);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_nanos() as i64);
     for listed in items(&tokens) {
         let (accessor, created) = (text(listed, "AccessorID"), time(listed, "CreateTime")?);
@@ -113,6 +113,8 @@ struct Reader<'a> {
     objects: Vec<Object>,
     /// The objects other than tokens that have been read, each with whether it is copied.
     is_copied: BTreeMap<Name, bool>,
+    /// The kinds and names of the policies and roles that are not copied.
+    omitted: Vec<(&'static str, String)>,
     management_roles: BTreeSet<String>,
     /// The policies and roles that keep a token from being a management token.
     restricting: BTreeSet<Name>,
@@ -125,6 +127,7 @@ impl<'a> Reader<'a> {
             report,
             objects: Vec::new(),
             is_copied: BTreeMap::new(),
+            omitted: Vec::new(),
             management_roles: BTreeSet::new(),
             restricting: BTreeSet::new(),
         }
@@ -140,6 +143,7 @@ impl<'a> Reader<'a> {
         let rules = if id == MANAGEMENT_POLICY_ID { String::new() } else { rules };
         let parsed = ConsulRules::parse(&rules);
         self.is_copied.insert(Name::of(Kind::Policy, &id), parsed.is_ok());
+        self.omitted.extend(parsed.is_err().then(|| ("policy", name.clone())));
         match parsed {
             Err(why) => return self.report.omit(UNREADABLE, format_args!("{label}: {why}")),
             Ok(_) if self.is_elsewhere(&datacenters) => self.report.omit(ELSEWHERE, label),
@@ -211,6 +215,7 @@ impl<'a> Reader<'a> {
         let [id, name, description] = ["ID", "Name", "Description"].map(|it| text(json, it).to_owned());
         let (label, policies) = (format!("role {name:?}"), self.links(Kind::Policy, json.field("Policies")));
         self.is_copied.insert(Name::of(Kind::Role, &id), policies.is_some());
+        self.omitted.extend(policies.is_none().then(|| ("role", name.clone())));
         let Some(policies) = policies else { return self.report.omit(DEPENDENT, label) };
         self.management_roles.extend(policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID).then(|| id.clone()));
         if self.restricts(Kind::Policy, &policies) {

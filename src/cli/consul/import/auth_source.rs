@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::api::acl::consul::{RULES_MAX, binding};
 use crate::api::acl::jwt::config::JwtConfig;
 use crate::api::http::go_duration;
 use crate::cli::Failure;
@@ -15,9 +16,10 @@ use super::{Fields, items, text};
 
 const UNSERVED: &str = "Nobody can log in with this auth method. The tokens of its earlier logins are copied.";
 
-/// Returns the methods that holdfast can serve, and then their rules.
-pub(super) fn read(consul: &Consul, report: &mut Report) -> Result<Vec<Object>, Failure> {
-    let (mut methods, mut rules) = (Vec::new(), Vec::new());
+/// Returns the methods that holdfast can serve, each with all its rules. Without one that restricts, a login would get
+/// more than in Consul. `omitted` has the kinds and names of the policies and roles that are not copied.
+pub(super) fn read(consul: &Consul, omitted: &[(&str, String)], report: &mut Report) -> Result<Vec<Object>, Failure> {
+    let mut methods = Vec::new();
     for listed in items(&consul.get("acl/auth-methods")?) {
         let (name, kind) = (text(listed, "Name"), text(listed, "Type"));
         if kind != "jwt" {
@@ -30,15 +32,37 @@ pub(super) fn read(consul: &Consul, report: &mut Report) -> Result<Vec<Object>, 
             None => {}
         }
     }
-    if !methods.is_empty() {
-        let is_copied =
-            |rule: &ConsulBindingRule| methods.iter().any(|it| it.name.eq_ignore_ascii_case(&rule.auth_method));
-        rules.extend(items(&consul.get("acl/binding-rules")?).iter().map(rule).filter(is_copied).map(Object::Rule));
+    if methods.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(methods.into_iter().map(Object::Method).chain(rules).collect())
+    let mut rules: Vec<_> = items(&consul.get("acl/binding-rules")?).iter().map(rule).collect();
+    let (mut objects, mut room) = (Vec::new(), RULES_MAX);
+    for (method, config) in methods {
+        let own: Vec<_> = rules.extract_if(.., |rule| rule.auth_method.eq_ignore_ascii_case(&method.name)).collect();
+        let fault = own.iter().find_map(|rule| {
+            check_rule(rule, &config, omitted).err().map(|why| format!("its binding rule {}: {why}", rule.id))
+        });
+        match fault.or_else(|| (own.len() > room).then(|| format!("a cluster may have {RULES_MAX} binding rules"))) {
+            Some(why) => report.omit(UNSERVED, format_args!("auth method {:?}: {why}", method.name)),
+            None => {
+                room -= own.len();
+                objects.push(Object::Method(method));
+                objects.extend(own.into_iter().map(Object::Rule));
+            }
+        }
+    }
+    Ok(objects)
 }
 
-fn method(json: &Value) -> Result<ConsulAuthMethod, String> {
+fn check_rule(rule: &ConsulBindingRule, config: &JwtConfig, omitted: &[(&str, String)]) -> Result<(), String> {
+    binding::check(rule, config)?;
+    match omitted.iter().find(|(kind, name)| binding::may_bind(rule, kind, name)) {
+        Some((kind, name)) => Err(format!("it may bind the {kind} {name:?}, which is not copied")),
+        None => Ok(()),
+    }
+}
+
+fn method(json: &Value) -> Result<(ConsulAuthMethod, JwtConfig), String> {
     let [name, display_name, description, token_locality] =
         ["Name", "DisplayName", "Description", "TokenLocality"].map(|field| text(json, field).to_owned());
     let max_token_ttl_nanos = match text(json, "MaxTokenTTL") {
@@ -46,8 +70,9 @@ fn method(json: &Value) -> Result<ConsulAuthMethod, String> {
         ttl => go_duration(ttl).ok_or("its MaxTokenTTL is invalid")?,
     };
     let config = json.field("Config").to_string();
-    JwtConfig::parse(&config)?.read_pem()?;
-    Ok(ConsulAuthMethod {
+    let parsed = JwtConfig::parse(&config)?;
+    parsed.read_pem()?;
+    let method = ConsulAuthMethod {
         name,
         display_name,
         description,
@@ -55,7 +80,8 @@ fn method(json: &Value) -> Result<ConsulAuthMethod, String> {
         token_locality,
         config,
         ..<_>::default()
-    })
+    };
+    Ok((method, parsed))
 }
 
 fn rule(json: &Value) -> ConsulBindingRule {

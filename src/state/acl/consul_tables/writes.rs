@@ -123,7 +123,7 @@ impl ConsulTables {
     }
 
     /// Returns whether a role has the built-in policy, and whether it has one that restricts.
-    fn effect_on_views(&self, role_id: &str) -> (bool, bool) {
+    pub(crate) fn effect_on_views(&self, role_id: &str) -> (bool, bool) {
         let ids = || self.role(role_id).into_iter().flat_map(|role| &role.body.policies).map(|link| link.id.as_str());
         (ids().any(|id| id == MANAGEMENT_POLICY_ID), ids().any(|id| self.restricts(id)))
     }

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 
 use crate::api::Ctx;
 use crate::api::acl::enabled;
-use crate::api::answer::{DENIED, HandlerError};
+use crate::api::answer::{DENIED, HandlerError, coded};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::state::State;
 use crate::state::acl::consul_tables::ConsulTables;
 use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulToken, MANAGEMENT_POLICY_ID};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
+use crate::wire::entry::Command;
 
 /// A caller's rights over Consul's ACLs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +54,29 @@ impl Authority {
         }
         let why = "only a management token may write a token or role that links global-management, or what these link";
         Err(HandlerError::new(ErrorKind::Denied, with_status(403, format_args!("{PERMISSION_DENIED}: {why}"))))
+    }
+}
+
+/// Refuses a command that would cost its caller the management as a side effect, since the caller could not undo it. A
+/// caller may still unlink the built-in policy from its own token.
+pub(super) fn keep_management(access: &Authorization, command: &Command, state: &State) -> Result<(), HandlerError> {
+    let Some(own) = access.identity.consul_token(state).filter(|_| access.acl.management) else { return Ok(()) };
+    let Some(changes) = command.consul_acl_changes() else { return Ok(()) };
+    let accessor = &own.body.accessor_id;
+    let is_written = changes.tokens.iter().any(|token| token.accessor_id == *accessor);
+    let is_shared = changes.policies.len() + changes.roles.len() + changes.deleted_roles.len() > 0;
+    if !is_written && !is_shared && changes.datacenter.is_empty() {
+        return Ok(());
+    }
+    let (after, _) = state.trial(command.clone());
+    let tables = after.consul_acl();
+    match tables.token(accessor) {
+        Some(own) if !own.view.is_management() && (!is_written || tables.links_management(&own.body)) => Err(coded(
+            400,
+            "the request's own token would no longer be a management token, because it would lose global-management \
+             or get a policy that restricts it; if you mean that, use another management token",
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -210,6 +210,30 @@ fn a_policy_that_restricts_the_built_in_one_leaves_no_manager() {
 }
 
 #[test]
+fn a_write_takes_management_from_its_caller_only_by_unlinking_it_from_the_token() {
+    let mut world = world_with_token();
+    world.copy(role(&[MANAGEMENT_POLICY_ID, POLICY]));
+    let denies = policy("key_prefix \"db/\" { policy = \"deny\" }");
+    world.copy(of_policy(ConsulPolicy { id: ROLE.into(), name: "deny".into(), ..denies.clone() }));
+    let editor = ConsulToken { policies: Vec::new(), roles: links(&[ROLE]), ..token() };
+    world.copy(of_token(editor.clone()));
+    for (mode, changes) in [
+        (mode::UPDATE, of_policy(denies.clone())),
+        (mode::COPY, of_policy(denies)),
+        (mode::UPDATE, role(&[MANAGEMENT_POLICY_ID, ROLE])),
+        (mode::UPDATE, role(&[POLICY])),
+        (mode::COPY, ConsulAclChanges { deleted_roles: vec![ROLE.into()], ..Default::default() }),
+        (mode::UPDATE, of_token(ConsulToken { policies: links(&[ROLE]), ..editor })),
+    ] {
+        let refusal = world.write_acls_as(TEXT, mode, changes).unwrap_err();
+        assert!(refusal.contains("another management token") && world.is_manager(TEXT), "{refusal}");
+    }
+    world.write_acls_as(TEXT, mode::UPDATE, of_policy(policy("key \"a\" { policy = \"write\" }"))).unwrap();
+    world.write_acls_as(TEXT, mode::UPDATE, of_token(token())).unwrap();
+    assert!(!world.is_manager(TEXT));
+}
+
+#[test]
 fn a_read_selects_several_objects_by_their_ids() {
     let mut world = world_with_token();
     let mut read = |ids: &[&str]| world.call_as(ROOT, "Holdfast.ConsulACLRead", &[("IDs", list_of(ids))]);

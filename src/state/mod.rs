@@ -335,6 +335,8 @@ impl State {
             Command::AclDeleteRoles { ids } => self.acl.delete_roles(at, ids),
             Command::ConsulAclWrite { changes, must_exist } => self.acl.write_consul(at, changes, *must_exist),
             Command::ConsulAuthWrite { changes, must_exist } => self.acl.write_consul_auth(at, changes, *must_exist),
+            Command::ConsulProtectedWrite { changes, must_exist } => self.write_protected(at, changes, *must_exist),
+            Command::ConsulUrlsProtect => self.protect_urls(at.index),
             Command::ConsulLogin { token, method_index } => self.acl.log_in(at, token, *method_index),
             Command::ConsulKeysSet { method, method_index, keys } => self.acl.set_keys(at, method, *method_index, keys),
             Command::OneTimeTokenUpsert { token } => self.acl.one_time.upsert(at, token),

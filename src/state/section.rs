@@ -110,6 +110,7 @@ pub(super) mod tag {
     pub(in crate::state) const HISTORY_LOSSES: u64 = 36;
     pub(in crate::state) const POLICY_MIGRATION: u64 = 37;
     pub(in crate::state) const REBUILDS: u64 = 38;
+    pub(in crate::state) const CONSUL_URLS: u64 = 39;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

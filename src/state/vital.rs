@@ -48,9 +48,9 @@ impl State {
             Command::AclUpsertTokens { tokens } => tokens.iter().any(|it| self.is_lasting_token(at, &it.accessor_id)),
             Command::AclUpsertPolicies { policies } => policies.iter().any(|it| self.policy(&it.name).is_some()),
             Command::AclWriteRoles { roles } => roles.iter().any(|it| self.role(&it.id).is_some()),
-            Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
-                self.changes_consul_access(at, changes)
-            }
+            Command::ConsulAclWrite { changes, .. }
+            | Command::ConsulAuthWrite { changes, .. }
+            | Command::ConsulProtectedWrite { changes, .. } => self.changes_consul_access(at, changes),
             _ => false,
         }
     }

@@ -701,6 +701,15 @@ commands! {
         /// The new recovery key, encrypted under `key`.
         record: key::RecoveryRecord,
     },
+    /// Like [`Command::ConsulAuthWrite`], with auth methods whose URLs have encrypted copies.
+    115 "ConsulACLRequestType" ConsulProtectedWrite {
+        /// The changes.
+        changes: Box<consul_acl::ConsulAclChanges> as boxed,
+        /// As in [`Command::ConsulAuthWrite`].
+        must_exist: Option<bool>,
+    },
+    /// Moves the secrets in the URLs of stored auth methods into copies. Proposed by the leader.
+    116 "ConsulACLRequestType" ConsulUrlsProtect,
 }
 
 impl Command {
@@ -727,6 +736,17 @@ impl Command {
     #[cfg(feature = "server")]
     pub(crate) fn write_count(&self) -> usize {
         if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
+    }
+
+    /// Returns the changes of a command that writes Consul's ACLs.
+    #[cfg(feature = "server")]
+    pub(crate) fn consul_acl_changes(&self) -> Option<&consul_acl::ConsulAclChanges> {
+        match self {
+            Command::ConsulAclWrite { changes, .. }
+            | Command::ConsulAuthWrite { changes, .. }
+            | Command::ConsulProtectedWrite { changes, .. } => Some(changes),
+            _ => None,
+        }
     }
 
     /// Returns the registrations of nodes without an agent that the command has.

@@ -20,6 +20,8 @@ pub struct Script {
     /// The whole response to every request, in place of the right one.
     pub response: Option<String>,
     pub requests: usize,
+    /// The header `Authorization` of the last request.
+    pub authorization: String,
 }
 
 pub struct Issuer {
@@ -36,6 +38,7 @@ fn serve(mut stream: impl Read + Write, url: &str, script: &Mutex<Script>) {
         BufReader::new(&mut stream).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
     let mut script = script.lock().unwrap();
     script.requests += 1;
+    script.authorization = head.iter().find_map(|line| line.strip_prefix("Authorization: ")).unwrap_or_default().into();
     let x = URL_SAFE_NO_PAD.encode(key(script.key).public_key());
     let response = match head.first().and_then(|line| line.split(' ').nth(1)) {
         Some("/keys") => json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": script.key.to_string(), "x": x }] }),

@@ -67,7 +67,7 @@ impl WrittenObjects {
                 named(roles.iter().map(|role| id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)))
             }
             Command::AclUpsertPolicies { policies } => named(policies.iter().map(|policy| &policy.name)),
-            Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
+            _ if let Some(changes) = command.inner().consul_acl_changes() => {
                 let (policies, roles) = (changes.policies.iter(), changes.roles.iter());
                 let names = policies.map(|policy| &policy.name).chain(roles.map(|role| &role.name));
                 let names = names.chain(changes.methods.iter().map(|method| &method.name));

@@ -96,7 +96,7 @@ impl KeyFetches {
         }
         if let (Ok(keys), true) = (&result, cx.ctx.is_leader) {
             // No member lacks this command, or it could not read the methods.
-            for update in key_updates(&source, keys, cx.current_state.load().consul_acl()) {
+            for update in key_updates(&source, keys, &cx.current_state.load(), cx.ctx) {
                 cx.writes.propose_own(update, OwnProposal::Other);
             }
         }

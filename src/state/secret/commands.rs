@@ -59,7 +59,9 @@ pub(crate) fn with_digests(
                 replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
         }
-        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
+        Command::ConsulAclWrite { changes, .. }
+        | Command::ConsulAuthWrite { changes, .. }
+        | Command::ConsulProtectedWrite { changes, .. } => {
             for token in &mut changes.tokens {
                 replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
@@ -96,6 +98,15 @@ pub(crate) fn with_digests(
         }
         _ => {}
     }
+    // Only a state with digests gets this command, so it never comes from the log with a readable URL.
+    if let Command::ConsulProtectedWrite { changes, .. } = &mut command {
+        for method in changes.methods.iter_mut().filter(|method| method.has_readable_url()) {
+            let copy = Holder::Method(&method.name).unencrypted_copy(&method.url_copy, &method.key_url);
+            let encrypted = encrypt(&method.url_copy, &method.key_url).unwrap_or(copy.encrypted);
+            copies.push(SecretCopy { encrypted, ..copy });
+            *method = method.with_public_url();
+        }
+    }
     if copies.is_empty() { command } else { Command::WithSecrets(WithSecrets { command: Box::new(command), copies }) }
 }
 
@@ -109,7 +120,9 @@ pub(crate) fn has_secret(command: &Command) -> bool {
         Command::LocksExpire { locks } => locks.iter().any(|name| is_secret(&name.lock_id)),
         Command::AclBootstrap { token, .. } => is_secret(&token.secret_id),
         Command::AclUpsertTokens { tokens } => tokens.iter().any(|token| is_secret(&token.secret_id)),
-        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
+        Command::ConsulAclWrite { changes, .. }
+        | Command::ConsulAuthWrite { changes, .. }
+        | Command::ConsulProtectedWrite { changes, .. } => {
             changes.tokens.iter().any(|token| is_secret(&token.secret_id))
         }
         Command::Enrol { token: Some(token), .. }

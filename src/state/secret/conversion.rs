@@ -1,12 +1,10 @@
 //! Converts the secrets in all tables to digests.
 
-use std::sync::Arc;
-
 use crate::base::id::Index;
 use crate::state::{Applied, State};
 use crate::wire::entry::secret::SecretCopy;
 
-use super::copies::{Holder, UNENCRYPTED, unencrypted};
+use super::copies::{Holder, UNENCRYPTED};
 use super::{digest_of, is_digest};
 
 /// Collects the copies of the secrets that the tables replace.
@@ -17,11 +15,7 @@ impl Conversion {
     /// Returns the digest that replaces `stored`, or `None` if it is one already. With a holder, keeps a copy.
     pub(in crate::state) fn digest(&mut self, stored: &str, holder: Option<Holder<'_>>) -> Option<String> {
         let digest = (!is_digest(stored)).then(|| digest_of(stored))?;
-        self.0.extend(holder.map(|holder| SecretCopy {
-            holder: holder.key().into(),
-            digest: Arc::from(&*digest),
-            encrypted: unencrypted(stored),
-        }));
+        self.0.extend(holder.map(|holder| holder.unencrypted_copy(&digest, stored)));
         Some(digest)
     }
 }
@@ -45,6 +39,7 @@ impl State {
         encrypt: impl Fn(&SecretCopy) -> Result<SecretCopy, E>,
     ) -> Result<(), E> {
         self.convert_secrets(self.api_index());
+        self.protect_urls(self.api_index());
         let copies = self.secret_copies_under(&[UNENCRYPTED]).map(encrypt).collect::<Result<Vec<_>, E>>()?;
         self.keep_copies(&copies);
         Ok(())

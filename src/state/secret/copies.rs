@@ -1,5 +1,5 @@
-//! The encrypted copies of the secrets that the servers need again: those of tokens, one-time tokens and locks, and the
-//! key of the cluster's own CA.
+//! The encrypted copies of the secrets that the servers need again: those of tokens, one-time tokens and locks, the
+//! URLs of auth methods, and the key of the cluster's own CA.
 //!
 //! The state has no keys. A copy that it makes itself, during the conversion, is unencrypted until the leader's
 //! re-encryption reaches it.
@@ -33,6 +33,8 @@ pub(crate) enum Holder<'a> {
     Lock(&'a str, &'a str),
     /// The cluster's own CA.
     Authority,
+    /// The auth method with this name, in any letter case.
+    Method(&'a str),
 }
 
 impl<'a> Holder<'a> {
@@ -43,7 +45,13 @@ impl<'a> Holder<'a> {
             Holder::OneTime(accessor) => ["o", accessor].concat(),
             Holder::Lock(namespace, path) => ["l", namespace, "\0", path].concat(),
             Holder::Authority => "a".to_owned(),
+            Holder::Method(name) => ["m", &name.to_ascii_lowercase()].concat(),
         }
+    }
+
+    /// Returns a copy of the holder's secret that awaits its encryption.
+    pub(in crate::state) fn unencrypted_copy(self, digest: &str, secret: &str) -> SecretCopy {
+        SecretCopy { holder: self.key().into(), digest: digest.into(), encrypted: unencrypted(secret) }
     }
 
     fn from_key(key: &'a str) -> Option<Holder<'a>> {
@@ -52,6 +60,7 @@ impl<'a> Holder<'a> {
             ("o", accessor) => Some(Holder::OneTime(accessor)),
             ("l", place) => place.split_once('\0').map(|(namespace, path)| Holder::Lock(namespace, path)),
             ("a", "") => Some(Holder::Authority),
+            ("m", name) => Some(Holder::Method(name)),
             _ => None,
         }
     }
@@ -109,7 +118,7 @@ impl State {
     pub(crate) fn has_readable_secrets(&self) -> bool {
         if self.stores_digests() {
             // The archive of a restore may be from before the conversion.
-            return self.has_unencrypted_copies() || self.restore_under_way().is_some();
+            return self.has_unencrypted_copies() || self.has_readable_urls() || self.restore_under_way().is_some();
         }
         self.node_count() + self.lock_count() + self.session_count() > 0 || self.all_tokens_index() != Index(0)
     }
@@ -133,6 +142,7 @@ impl State {
             Holder::OneTime(accessor) => Some(&*self.one_time_token(accessor)?.one_time_secret_id),
             Holder::Lock(namespace, path) => Some(&*self.var(namespace, path)?.lock.as_ref()?.id),
             Holder::Authority => Some(&*self.authorities()?.key),
+            Holder::Method(name) => Some(&*self.consul_acl().method(name)?.url_copy),
         });
         stored == Some(&*copy.digest)
     }
@@ -164,13 +174,16 @@ impl State {
             Command::AclDeleteTokens { accessor_ids } | Command::AclExpireTokens { accessor_ids } => {
                 accessor_ids.iter().flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
             }
-            Command::ConsulAuthWrite { changes, .. } if !changes.deleted_methods.is_empty() => {
-                self.keys_of_copies(Holder::Token("")).chain(self.keys_of_copies(Holder::OneTime(""))).collect()
-            }
-            Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
-                let deleted = changes.deleted_tokens.iter();
-                deleted.flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
-            }
+            _ if let Some(changes) = command.consul_acl_changes() => match changes.deleted_methods.is_empty() {
+                true => {
+                    let deleted = changes.deleted_tokens.iter().flat_map(|id| [Holder::Token(id), Holder::OneTime(id)]);
+                    deleted.chain(changes.methods.iter().map(|it| Holder::Method(&it.name))).map(Holder::key).collect()
+                }
+                false => {
+                    let kinds = [Holder::Token(""), Holder::OneTime(""), Holder::Method("")];
+                    kinds.into_iter().flat_map(|kind| self.keys_of_copies(kind)).collect()
+                }
+            },
             Command::OneTimeTokenUpsert { .. } | Command::OneTimeTokenTake { .. } | Command::OneTimeTokensExpire => {
                 self.keys_of_copies(Holder::OneTime("")).collect()
             }
@@ -221,7 +234,8 @@ impl State {
         let tokens = || self.tokens_from("").chain(self.consul_acl().views_from(""));
         let one_time = tokens().filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
         let holders = tokens().count() + one_time.count() + self.lock_count();
-        let holders = holders + usize::from(self.authorities().is_some());
+        let methods = self.consul_acl().methods().filter(|method| !method.url_copy.is_empty());
+        let holders = holders + methods.count() + usize::from(self.authorities().is_some());
         let copies = &self.secret_copies;
         assert!(copies.rows.values().all(|copy| self.is_held(copy)));
         assert_eq!(copies.len(), if self.stores_digests() { holders } else { 0 });

@@ -209,7 +209,7 @@ impl RowChecker {
         let tokens = own.chain(of_consul.filter(|(id, _)| batch.token(id).is_some()));
         let room = TOKENS_MAX.saturating_sub(self.summary.tokens.len());
         self.summary.tokens.extend(tokens.take(room).map(|(id, name)| (id.clone(), name.chars().take(64).collect())));
-        self.summary.has_unencrypted_copies |= batch.has_unencrypted_copies();
+        self.summary.has_readable_rows |= batch.has_unencrypted_copies() || batch.has_readable_urls();
     }
 
     pub(super) fn end_table(&mut self, section: &Section, index: Index) {

@@ -79,6 +79,7 @@ sections! {
     var::history::losses::SECTION,
     acl::migration::SECTION,
     restore::rebuilds::SECTION => rebuilds,
+    acl::consul_tables::urls::SECTION,
 }
 
 // Checks the list at compile time.

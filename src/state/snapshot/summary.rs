@@ -38,7 +38,8 @@ pub(crate) struct Summary {
     pub(super) consul_sessions: usize,
     pub(super) instances: usize,
     pub(super) used_keys: BTreeSet<Arc<str>>,
-    pub(super) has_unencrypted_copies: bool,
+    /// Whether there is an unencrypted copy of a secret, or a URL with a secret.
+    pub(super) has_readable_rows: bool,
     /// The names of the first [`TOKENS_MAX`] tokens, by accessor.
     pub(crate) tokens: BTreeMap<String, String>,
 }
@@ -150,7 +151,7 @@ impl Summary {
     /// As [`State::has_readable_secrets`].
     pub(crate) fn has_readable_secrets(&self) -> bool {
         if self.head.stores_digests() {
-            return self.has_unencrypted_copies || self.rows_of(tag::RESTORE) > 0;
+            return self.has_readable_rows || self.rows_of(tag::RESTORE) > 0;
         }
         self.rows_of(tag::NODES) + self.locks + self.rows_of(tag::SESSIONS) > 0 || self.head.has_readable_secrets()
     }

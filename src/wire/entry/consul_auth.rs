@@ -26,6 +26,11 @@ wire_structs! {
         create_index: u64 = "CreateIndex",
         /// Index of the last change, apart from one of the fetched keys. Ignored in a write.
         modify_index: u64 = "ModifyIndex",
+        + {
+            /// Names the encrypted copy of the whole URL, if `config` and `key_url` lack its secrets. Ignored in a
+            /// request, and empty in a reply.
+            url_copy: String = "URLCopy",
+        }
     }
 
     /// A public key that verifies JWTs.

@@ -1,6 +1,8 @@
 //! Logins with a JWT through Consul's routes, with an issuer on loopback.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use rustls::ServerConfig;
 
@@ -8,7 +10,7 @@ use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::http::Response;
 use crate::rig::issuer::Issuer;
 use crate::rig::tls::{Authority, Identity, provider};
-use crate::rig::{Daemon, Setup, Value, eventually, json};
+use crate::rig::{Daemon, Setup, Value, eventually, json, released};
 
 fn send(consul: &Consul, method: &str, path: &str, body: &Value) -> Response {
     consul.request(method, &format!("acl/{path}"), body.to_string())
@@ -66,6 +68,42 @@ fn a_job_logs_in_through_a_rotation_and_an_outage_of_its_keys() {
     let is_login = |line: &str| line.contains("Holdfast.ConsulLogin") && line.contains(r#"["jobs","web"]"#);
     let log = eventually("a login is logged", || fs::read_to_string(&audit).ok().filter(|it| it.lines().any(is_login)));
     assert!(!log.contains("eyJ") && !log.contains(token["SecretID"].as_str().unwrap()));
+}
+
+/// Stores a password in `JWKSURL` with one program, and expects this version to keep it only encrypted.
+fn assert_password_is_protected(first: Option<&Path>) {
+    let (setup, issuer) = (Setup::new(&format!("{LISTEN}[acl]\nenabled = true\n")), Issuer::start(None));
+    let mut daemon = setup.clone().program(first).start();
+    let secret = daemon.http("PUT /v1/acl/bootstrap").json()["SecretID"].take();
+    let root_of = |daemon: &Daemon| Consul::of(daemon).with_token(secret.as_str().unwrap()).ready();
+    eventually("a key ring", || (root_of(&daemon).request("PUT", "kv/a", "1").status == 200).then_some(()));
+    let [mut method, rule] = issuer.method();
+    method["Config"]["JWKSURL"] = format!("{}/keys", issuer.url.replace("//", "//ci:hunter2@")).into();
+    done(send(&root_of(&daemon), "PUT", "auth-method", &method));
+    done(send(&root_of(&daemon), "PUT", "binding-rule", &rule));
+    let is_on_disk =
+        || Command::new("grep").args(["-rqs", "hunter2"]).arg(setup.data_dir()).status().unwrap().success();
+    assert!(first.is_some() || !is_on_disk());
+    daemon.stop();
+
+    let daemon = setup.start();
+    eventually("the password has left the disk", || (!is_on_disk()).then_some(()));
+    let root = root_of(&daemon);
+    issuer.script.lock().unwrap().key = 1;
+    done(send(&root, "POST", "login", &issuer.login(1, "web")));
+    assert_eq!(issuer.script.lock().unwrap().authorization, "Basic Y2k6aHVudGVyMg==");
+    assert_eq!(done(root.get("acl/auth-method/jobs"))["Config"], method["Config"]);
+}
+
+#[test]
+fn the_password_of_a_key_set_never_reaches_the_disk() {
+    assert_password_is_protected(None);
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_password_that_the_latest_release_has_stored_leaves_the_disk() {
+    assert_password_is_protected(Some(&released::latest()));
 }
 
 #[test]

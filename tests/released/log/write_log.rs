@@ -190,6 +190,7 @@ pub fn entries() -> Vec<Entry> {
     migrated_policies(&mut log);
     rebuilds(&mut log);
     replaced_recovery_key(&mut log);
+    protected_urls(&mut log);
     log.entries
 }
 
@@ -1431,4 +1432,21 @@ fn migrated_policies(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 112, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 112, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end, min_index: 0 });
+}
+
+/// Protects a URL that is stored with its secrets, stores a method that is protected already, and replaces the first.
+fn protected_urls(log: &mut Log) {
+    let changes = |name: &str, url: &str, url_copy: &str| {
+        let (mut changes, mut method) = (Box::<ConsulAclChanges>::default(), ConsulAuthMethod::default());
+        method.config = format!(r#"{{"jwksURL": "{url}", "BoundIssuer": "https://i/a@b"}}"#);
+        (method.name, method.key_url, method.url_copy) = (name.into(), url.into(), url_copy.into());
+        changes.methods.push(method);
+        changes
+    };
+    for name in ["Old", "replaced"] {
+        log.push(Command::ConsulAuthWrite { changes: changes(name, "https://u:p@ss@i/a@b?c#d", ""), must_exist: None });
+    }
+    log.push(Command::ConsulUrlsProtect);
+    log.push(Command::ConsulProtectedWrite { changes: changes("new", "https://i/", "copy"), must_exist: None });
+    log.push(Command::ConsulAuthWrite { changes: changes("replaced", "https://i/", ""), must_exist: None });
 }

@@ -25,7 +25,7 @@ use crate::wire::entry::Command;
 use crate::wire::methods::{ConsulLogin, ConsulLogout};
 
 use super::binding;
-use super::methods::NEEDED_KEYS_WAIT;
+use super::methods::{NEEDED_KEYS_WAIT, with_secrets};
 use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 
 /// Maximum length of a JWT, in bytes.
@@ -60,7 +60,7 @@ pub(in crate::api) fn login(request: &Call<'_, ConsulLogin>, state: &State, ctx:
     if description.len() > TEXT_BYTES_MAX || bearer_token.len() > JWT_BYTES_MAX {
         return Err(coded(400, format_args!("Meta may have {TEXT_BYTES_MAX} bytes, and BearerToken {JWT_BYTES_MAX}")));
     }
-    let config = JwtConfig::parse(&method.config)?;
+    let config = JwtConfig::parse(&with_secrets(method, state, ctx)?.config)?;
     let jwt = Jwt::parse(&bearer_token).ok_or_else(|| invalid("it is malformed"))?;
     if !jwt.has_algorithm_in(&config.algorithms) {
         return Err(invalid("its algorithm is not allowed"));
@@ -106,9 +106,8 @@ pub(in crate::api) fn login(request: &Call<'_, ConsulLogin>, state: &State, ctx:
         ..ConsulToken::default()
     };
     let variables = config.variables(jwt.claims).map_err(|why| invalid(&why))?;
-    binding::apply(&mut token, &config, &variables, tables, tables.datacenter(&ctx.server.datacenter)).map_err(
-        |why| denied(format_args!("{PERMISSION_DENIED}: no binding rule binds anything to this JWT: {why}")),
-    )?;
+    binding::apply(&mut token, &config, &variables, tables, tables.datacenter(&ctx.server.datacenter))
+        .map_err(|why| denied(format_args!("{PERMISSION_DENIED}: {why}")))?;
     check_quota(&token, tables, ctx)?;
     let finish = Finish::ConsulAcl { kind: kind::TOKEN.to_owned(), id: token.accessor_id.clone() };
     let command = Command::ConsulLogin { token: Box::new(token), method_index: method.modify_index };

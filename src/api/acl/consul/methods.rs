@@ -1,31 +1,35 @@
 //! Validates the auth methods and binding rules of a write, completes them for the log, and keeps their keys.
 
+use std::borrow::Cow;
 use std::time::Duration;
-
-use serde_json::Value;
 
 use crate::api::Ctx;
 use crate::api::acl::jwt::config::JwtConfig;
 use crate::api::acl::jwt::keys::{KINDS, KeySource};
+use crate::api::answer::HandlerError;
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::auth::stored::reveal;
 use crate::api::outcome::KeyWait;
 use crate::base::uuid::is_uuid;
-use crate::config::node::url::CheckUrl;
+use crate::state::State;
+use crate::state::acl::consul_tables::urls::public_url;
 use crate::state::acl::consul_tables::{ConsulTables, no_method};
+use crate::state::secret::copies::Holder;
+use crate::state::secret::digest_of;
 use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulAuthMethod, ConsulBindingRule, JwtKey, mode};
 use crate::wire::entry::Command;
 
 use super::binding;
-use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, is_object_name};
+use super::names::{TEXT_BYTES_MAX, check_length, is_object_name};
 
 /// Maximum numbers of auth methods and of binding rules.
 const METHODS_MAX: usize = 256;
-const RULES_MAX: usize = 4096;
+pub(crate) const RULES_MAX: usize = 4096;
 /// Longest wait for keys without which a call fails.
 pub(super) const NEEDED_KEYS_WAIT: Duration = Duration::from_secs(12);
 
 /// Checks a method, and gives it the keys that are known without a fetch.
-fn complete_method(method: &mut ConsulAuthMethod, tables: &ConsulTables) -> Result<(), String> {
+fn complete_method(method: &mut ConsulAuthMethod, state: &State, ctx: &Ctx) -> Result<(), String> {
     if !is_object_name(&method.name) || method.name.contains('/') {
         return Err("invalid Name. Only alphanumeric characters, '-' and '_' are allowed".to_owned());
     }
@@ -40,9 +44,11 @@ fn complete_method(method: &mut ConsulAuthMethod, tables: &ConsulTables) -> Resu
     let config = JwtConfig::parse(&method.config).map_err(|why| format!("Config: {why}"))?;
     method.keys = config.read_pem().map_err(|why| format!("Config: {why}"))?;
     method.key_url = config.source.as_ref().map(|source| source.url.clone()).unwrap_or_default();
-    let has_same_source =
-        |known: &&ConsulAuthMethod| JwtConfig::parse(&known.config).is_ok_and(|it| it.source == config.source);
-    if let Some(known) = tables.method(&method.name).filter(|_| config.source.is_some()).filter(has_same_source) {
+    let is_protected = method.has_readable_url() && state.stores_digests();
+    method.url_copy = if is_protected { digest_of(&secret_uuid(ctx, 2)) } else { String::new() };
+    if let Some((known, source)) = state.consul_acl().method(&method.name).zip(config.source)
+        && has_source(known, &source, state, ctx)
+    {
         method.keys.clone_from(&known.keys);
     }
     Ok(())
@@ -65,24 +71,16 @@ fn complete_rule(
         }
         _ => {}
     }
-    check_length("Description", &rule.description, TEXT_BYTES_MAX)?;
-    check_length("Selector", &rule.selector, TEXT_BYTES_MAX)?;
-    check_length("BindName", &rule.bind_name, 4 * NAME_BYTES_MAX)?;
-    check_length("BindVars", &rule.bind_variable, 4 * NAME_BYTES_MAX)?;
     let name = &rule.auth_method;
     let method = written.iter().find(|it| it.name.eq_ignore_ascii_case(name)).or(tables.method(name));
     binding::check(rule, &JwtConfig::parse(&method.ok_or_else(|| no_method(name))?.config)?)
 }
 
 /// Checks the methods and rules of a write in this mode.
-pub(super) fn complete(
-    changes: &mut ConsulAclChanges,
-    mode: &str,
-    tables: &ConsulTables,
-    ctx: &Ctx,
-) -> Result<(), String> {
+pub(super) fn complete(changes: &mut ConsulAclChanges, mode: &str, state: &State, ctx: &Ctx) -> Result<(), String> {
+    let tables = state.consul_acl();
     for method in &mut changes.methods {
-        complete_method(method, tables).map_err(|why| format!("Invalid Auth Method: {why}"))?;
+        complete_method(method, state, ctx).map_err(|why| format!("Invalid Auth Method: {why}"))?;
     }
     for rule in &mut changes.binding_rules {
         complete_rule(rule, (mode, &changes.methods), tables, ctx)
@@ -123,25 +121,33 @@ pub(super) fn fetch_keys(
 }
 
 /// Returns the commands that store fetched keys in the methods that have other ones, so that they outlast this leader.
-pub(crate) fn key_updates(source: &KeySource, keys: &[JwtKey], tables: &ConsulTables) -> Vec<Command> {
-    let has_source =
-        |it: &&ConsulAuthMethod| JwtConfig::parse(&it.config).is_ok_and(|it| it.source.as_ref() == Some(source));
-    let outdated = tables.methods().filter(|it| it.key_url == source.url && it.keys != keys).filter(has_source);
+pub(crate) fn key_updates(source: &KeySource, keys: &[JwtKey], state: &State, ctx: &Ctx) -> Vec<Command> {
+    let public = public_url(&source.url);
+    let outdated = state.consul_acl().methods().filter(|it| public_url(&it.key_url) == public && it.keys != keys);
     let update = |it: &ConsulAuthMethod| Command::ConsulKeysSet {
         method: it.name.clone(),
         method_index: it.modify_index,
         keys: keys.to_vec(),
     };
-    outdated.map(update).collect()
+    outdated.filter(|it| has_source(it, source, state, ctx)).map(update).collect()
 }
 
-/// Returns a method without the credentials in its URL.
-pub(super) fn without_secrets(method: &ConsulAuthMethod) -> ConsulAuthMethod {
-    let Some(url) = CheckUrl::parse(&method.key_url).ok().filter(|url| url.credentials.is_some()) else {
-        return method.clone();
-    };
-    let (key_url, mut config) = (url.without_secrets(), serde_json::from_str(&method.config).unwrap_or(Value::Null));
-    let values = config.as_object_mut().into_iter().flat_map(|fields| fields.values_mut());
-    values.filter(|value| **value == method.key_url).for_each(|value| *value = key_url.as_str().into());
-    ConsulAuthMethod { config: config.to_string(), key_url, ..method.clone() }
+fn has_source(stored: &ConsulAuthMethod, source: &KeySource, state: &State, ctx: &Ctx) -> bool {
+    let config = with_secrets(stored, state, ctx).ok().and_then(|method| JwtConfig::parse(&method.config).ok());
+    config.is_some_and(|config| config.source.as_ref() == Some(source))
+}
+
+/// Returns a stored method with its whole URL.
+///
+/// # Errors
+/// This server cannot decrypt the URL.
+pub(super) fn with_secrets<'a>(
+    stored: &'a ConsulAuthMethod,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Cow<'a, ConsulAuthMethod>, HandlerError> {
+    Ok(match &*reveal(Holder::Method(&stored.name), &stored.url_copy, state, ctx)? {
+        "" => Cow::Borrowed(stored),
+        url => Cow::Owned(stored.with_url(url)),
+    })
 }

@@ -1,7 +1,7 @@
 //! Handlers that read Consul's ACLs. Writes are in [`mod@write`], and logins in [`login`].
 
 mod authority;
-mod binding;
+pub(crate) mod binding;
 pub(crate) mod login;
 mod methods;
 mod names;
@@ -14,8 +14,8 @@ use crate::state::secret::copies::Holder;
 use crate::state::weight::Weight;
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclReadRequest, ConsulAclResponse, ConsulLink, ConsulRole, ConsulToken,
-    HIDDEN_SECRET, MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
+    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclReadRequest, ConsulAclResponse, ConsulAuthMethod, ConsulLink,
+    ConsulRole, ConsulToken, HIDDEN_SECRET, MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::QueryMeta;
@@ -24,7 +24,7 @@ use crate::wire::methods::{ConsulAclRead, ConsulAclSelf};
 
 use self::authority::Authority;
 pub(in crate::api) use self::authority::may_see_written;
-pub(crate) use self::methods::key_updates;
+pub(crate) use self::methods::{RULES_MAX, key_updates};
 pub(crate) use self::names::check_template;
 pub(in crate::api) use self::write::write;
 use super::{INITIAL_TOKEN_NAME, enabled, watch_keys};
@@ -180,14 +180,22 @@ fn selected(
         };
         Ok(ConsulToken { secret_id, ..shown_token(token, tables) })
     };
-    let shown_method = if authority == Authority::Reads { methods::without_secrets } else { Clone::clone };
+    let shown_method = |stored: &ConsulAuthMethod| {
+        let method = match (authority > Authority::Reads).then(|| methods::with_secrets(stored, state, ctx)) {
+            Some(Ok(method)) => method.into_owned(),
+            // One lost key must not hide a whole list.
+            Some(Err(error)) if !args.id.is_empty() => return Err(error),
+            _ => stored.with_public_url(),
+        };
+        Ok(ConsulAuthMethod { url_copy: String::new(), ..method })
+    };
     Ok(ConsulAclResponse {
         policies: policies.into_iter().map(|policy| policy.body.clone()).collect(),
         roles: roles.into_iter().map(|role| shown_role(role, tables)).collect(),
         tokens: tokens.into_iter().map(with_secret).collect::<Result<_, HandlerError>>()?,
         datacenter: tables.datacenter(&ctx.server.datacenter).to_owned(),
         meta: QueryMeta::default(),
-        methods: methods.into_iter().map(shown_method).collect(),
+        methods: methods.into_iter().map(shown_method).collect::<Result<_, HandlerError>>()?,
         binding_rules: rules.into_iter().cloned().collect(),
     })
 }

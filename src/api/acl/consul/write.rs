@@ -16,7 +16,7 @@ use crate::wire::body::consul_acl::{
 use crate::wire::entry::Command;
 use crate::wire::methods::ConsulAclWrite;
 
-use super::authority::Authority;
+use super::authority::{Authority, keep_management};
 use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
 use super::{methods, shown_token};
 use crate::api::Ctx;
@@ -66,9 +66,13 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
         None => Finish::WriteMeta,
     };
     let command = match Box::new(changes) {
+        changes if changes.methods.iter().any(|method| !method.url_copy.is_empty()) => {
+            Command::ConsulProtectedWrite { changes, must_exist }
+        }
         changes if changes.is_extended() => Command::ConsulAuthWrite { changes, must_exist },
         changes => Command::ConsulAclWrite { changes, must_exist },
     };
+    keep_management(&access, &command, state)?;
     Ok(Outcome::Propose { command, finish })
 }
 
@@ -96,7 +100,7 @@ impl Write<'_> {
             return Err("the ID to delete is not a valid UUID".to_owned());
         }
         changes.deleted_methods.iter().try_for_each(|name| check_length("Name", name, NAME_BYTES_MAX))?;
-        methods::complete(changes, self.mode, self.tables, self.ctx)?;
+        methods::complete(changes, self.mode, self.state, self.ctx)?;
         self.check_deleted_tokens(&changes.deleted_tokens)?;
         changes.policies.iter_mut().try_for_each(|policy| self.complete_policy(policy))?;
         let policies: BTreeSet<&str> = changes.policies.iter().map(|policy| policy.id.as_str()).collect();

@@ -65,11 +65,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::MachinesGrant { grant, .. } if grant.policies.is_empty() && grant.roles.is_empty() => {
             Shortage::Exhausted
         }
-        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. }
-            if changes.stored_count() == 0 =>
-        {
-            Shortage::Exhausted
-        }
+        _ if command.consul_acl_changes().is_some_and(|changes| changes.stored_count() == 0) => Shortage::Exhausted,
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }

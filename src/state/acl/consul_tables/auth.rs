@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::State;
@@ -33,11 +33,17 @@ pub(super) struct AuthTables {
     /// The memory of the tokens of each method, of each of its subjects, and of all, in bytes.
     owner_bytes: OrdMap<(String, Option<String>), usize>,
     login_bytes: usize,
+    /// The keys of the methods whose URLs have secrets.
+    pub(super) readable_urls: OrdSet<String>,
+    /// Index of the last command that has protected a URL; 0 before the first.
+    pub(super) urls_index: Index,
 }
 
 impl Default for AuthTables {
     fn default() -> AuthTables {
-        AuthTables { methods: Table::weighed(), rules: Table::weighed(), owner_bytes: OrdMap::new(), login_bytes: 0 }
+        let (methods, rules) = (Table::weighed(), Table::weighed());
+        let (owner_bytes, login_bytes, readable_urls, urls_index) = Default::default();
+        AuthTables { methods, rules, owner_bytes, login_bytes, readable_urls, urls_index }
     }
 }
 
@@ -70,7 +76,16 @@ impl AuthTables {
     }
 
     pub(super) fn put_method(&mut self, index: Index, method: ConsulAuthMethod) {
-        self.methods.put(index, method.name.to_ascii_lowercase().into(), Arc::new(method));
+        let key = method.name.to_ascii_lowercase();
+        self.readable_urls.remove(&key);
+        self.readable_urls.extend(method.has_readable_url().then(|| key.clone()));
+        self.methods.put(index, key.into(), Arc::new(method));
+    }
+
+    fn remove_method(&mut self, index: Index, name: &str) {
+        let key = name.to_ascii_lowercase();
+        self.readable_urls.remove(&key);
+        self.methods.remove(index, &key);
     }
 
     pub(super) fn put_rule(&mut self, index: Index, rule: ConsulBindingRule) {
@@ -127,7 +142,7 @@ impl ConsulTables {
             doomed.extend(self.binding_rules().filter(is_orphan).map(|rule| rule.id.clone()));
         }
         doomed.iter().for_each(|id| _ = self.auth.rules.remove(index, id));
-        changes.deleted_methods.iter().for_each(|name| _ = self.auth.methods.remove(index, &name.to_ascii_lowercase()));
+        changes.deleted_methods.iter().for_each(|name| self.auth.remove_method(index, name));
         for method in &changes.methods {
             // As in Consul, a creation replaces the method of the same name.
             let create_index = self.method(&method.name).map_or(index.0, |known| known.create_index);
@@ -156,7 +171,8 @@ impl Weight for ConsulAuthMethod {
             + self.display_name.len()
             + self.description.len()
             + self.config.len()
-            + self.key_url.len();
+            + self.key_url.len()
+            + self.url_copy.len();
         texts + self.keys.iter().map(key).sum::<usize>()
     }
 }

@@ -10,6 +10,7 @@
 pub(in crate::state) mod auth;
 mod merge;
 pub(in crate::state) mod rows;
+pub(crate) mod urls;
 mod writes;
 
 use std::collections::BTreeSet;

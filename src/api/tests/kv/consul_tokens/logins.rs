@@ -11,7 +11,7 @@ use crate::api::auth::identity::base64url;
 use crate::base::time::WallTime;
 use crate::wire::body::operator::WriteOnly;
 
-const URL: &str = "http://user:hunter2@issuer/";
+const URL: &str = "http://user:hunter2@issuer/?key=hunter2";
 /// Stands for a fetch that fails.
 const DOWN: &[u8] = &[0];
 
@@ -49,7 +49,7 @@ impl World {
         let set = json!({ "keys": numbers.iter().map(jwk).collect::<Value>() }).to_string();
         let result = source.fetch(|_| if numbers == DOWN { Err("down".into()) } else { Ok(set.clone().into_bytes()) });
         for update in
-            result.iter().flat_map(|keys| key_updates(&source, keys, self.state.consul_acl())).collect::<Vec<_>>()
+            result.iter().flat_map(|keys| key_updates(&source, keys, &self.state, &self.ctx)).collect::<Vec<_>>()
         {
             self.write(update);
         }
@@ -125,7 +125,35 @@ fn a_selector_with_an_unmapped_name_is_refused_and_binds_nothing() {
     let mut renamed = of_method();
     renamed.methods[0].config = renamed.methods[0].config.replace(r#""team""#, r#""unit""#);
     world.write_acls(mode::UPDATE, renamed).unwrap();
-    assert!(world.log_in(1, json!({ "a": { "team": "dev" } })).unwrap_err().contains("no binding rule"));
+    assert!(world.log_in(1, json!({ "a": { "team": "dev" } })).unwrap_err().contains("maps no claim to"));
+}
+
+#[test]
+fn a_rule_that_fails_refuses_the_login_unless_its_role_is_unknown() {
+    let mut world = world_with_method();
+    let denies = ConsulPolicy { id: ROLE.into(), name: "deny".into(), ..policy(r#"key "app/a" { policy = "deny" }"#) };
+    world.copy(of_policy(denies));
+    let (mut guests, mut admins) = (role(&[ROLE]), role(&[ROLE, MANAGEMENT_POLICY_ID]));
+    guests.roles[0].name = "limit-guests".into();
+    (admins.roles[0].id, admins.roles[0].name) = (POLICY.into(), "limit-admins".into());
+    [guests, admins].into_iter().for_each(|changes| world.copy(changes));
+    for rule in [["", "policy", "app"], ["", "role", "limit-${value.team}"]] {
+        world.write_acls(mode::CREATE, of_rule(rule)).unwrap();
+    }
+    let log_in = |world: &mut World, team: Value| {
+        let token = world.log_in(1, json!({ "svc": "web", "a": { "team": team } }))?;
+        Ok::<_, String>(world.may_set(&token.secret_id, "app/a"))
+    };
+    for (team, writes) in [(json!("guests"), false), (json!("staff"), true), (Value::Null, true)] {
+        assert_eq!(log_in(&mut world, team), Ok(writes));
+    }
+    for (team, why) in [("Guests", "has capitals"), ("guests ", "no valid name"), ("admins", "global-management")] {
+        let refusal = log_in(&mut world, team.into()).unwrap_err();
+        assert!(refusal.contains("403") && refusal.contains(why), "{refusal}");
+    }
+    // An absent claim must neither select the role that the rest of the name has, nor escape it.
+    world.write_acls(mode::CREATE, of_rule(["", "role", "limit-guests${value.team}"])).unwrap();
+    assert!(log_in(&mut world, Value::Null).unwrap_err().contains("absent or empty"));
 }
 
 #[test]
@@ -172,11 +200,78 @@ fn keys_are_fetched_when_unknown_or_old_and_outlive_their_key_set() {
 #[test]
 fn only_a_writer_sees_the_credentials_of_a_url() {
     let mut world = world_with_method();
-    for (nth, level) in [(1, "read"), (2, "write")] {
-        let token = world.consul_token_with(nth, &format!("acl = {level:?}"));
-        let read: ConsulAclResponse = world.call_as(&token, "Holdfast.ConsulACLRead", &[]).body();
-        assert_eq!(format!("{:?}", read.methods).contains("hunter2"), level == "write");
+    let [reader, writer] =
+        [(1, "read"), (2, "write")].map(|(nth, level)| world.consul_token_with(nth, &format!("acl = {level:?}")));
+    for (field, url) in [
+        ("JWKSURL", URL),
+        ("jwksurl", "http://hunter2@issuer/"),
+        ("JWKSURL", "http://issuer/keys?token=hunter2"),
+        ("JWKSURL", "http://issuer#hunter2"),
+        ("OIDCDiscoveryURL", "https://issuer/?a@b&hunter2"),
+    ] {
+        let mut changes = of_method();
+        let config = json!({ field: url, "BoundIssuer": "http://issuer/" }).to_string();
+        changes.methods[0].config.clone_from(&config);
+        world.copy(changes);
+        let mut read = |token| world.call_as(token, "Holdfast.ConsulACLRead", &[]).body::<ConsulAclResponse>().methods;
+        assert!(!format!("{:?}", read(&reader)).contains("hunter2"), "{url}");
+        assert_eq!(read(&writer)[0].config, config);
+        assert!(!shows_password(&world.state), "{url}");
     }
+}
+
+fn shows_password(state: &State) -> bool {
+    state.check_summary();
+    let bytes: Vec<u8> = snapshot::write(state).flatten().collect();
+    memchr::memmem::find(&bytes, b"hunter2").is_some()
+}
+
+/// Returns a world in which 0.1.4 has stored the method.
+fn world_with_readable_url() -> World {
+    let (mut world, mut changes) = (world_with_token(), Box::new(of_method()));
+    changes.methods[0].key_url = URL.into();
+    world.write(Command::ConsulAuthWrite { changes, must_exist: None });
+    world.write_acls(mode::CREATE, of_rule(["", "service", "web"])).unwrap();
+    world
+}
+
+#[test]
+fn a_readable_url_is_protected_in_the_state_and_in_an_archive() {
+    let mut world = world_with_readable_url();
+    let cipher = world.ctx.cipher.clone().unwrap();
+    let encrypt_copies = |world: &mut World| {
+        let copies = world.state.secret_copies_under(&[""]).map(|it| cipher.reencrypt_secret(it).unwrap()).collect();
+        world.write(Command::SecretsReseal { copies });
+    };
+    encrypt_copies(&mut world);
+    let readable = world.state.clone();
+    assert!(shows_password(&readable) && readable.has_readable_secrets());
+    assert!(readable.newest_command() < CommandTag::ConsulProtectedWrite as u64);
+    let assert_protected = |world: &mut World| {
+        world.reload_kv();
+        assert!(!shows_password(&world.state) && !world.state.has_readable_secrets());
+        assert!(world.state.newest_command() >= CommandTag::ConsulUrlsProtect as u64);
+        assert_eq!(world.consul_acls().methods[0].config, of_method().methods[0].config);
+        world.fetch(&[1]);
+        world.fetch(DOWN);
+        world.log_in(1, json!({})).unwrap();
+    };
+    world.write(Command::ConsulUrlsProtect);
+    encrypt_copies(&mut world);
+    assert_protected(&mut world);
+
+    let mut other = of_method();
+    other.methods[0].config = other.methods[0].config.replace("hunter2", "another");
+    world.copy(other);
+    let mut archive = readable;
+    archive.protect_secrets(|copy| cipher.reencrypt_secret(copy)).unwrap();
+    world.restore(&archive);
+    assert_protected(&mut world);
+
+    let mut plain = of_method();
+    plain.methods[0].config = plain.methods[0].config.replace(URL, "http://issuer/");
+    world.copy(plain.clone());
+    assert_eq!(world.consul_acls().methods[0].config, plain.methods[0].config);
 }
 
 #[test]

@@ -59,8 +59,8 @@ pub struct ServerEntry {
     pub lax: Option<String>,
     /// The health conditions that another server last reported; see [`super::Ctx::conditions`] for this one.
     pub conditions: Vec<HealthCondition>,
-    /// Whether the address is known only from a data directory or database that may be a copy. It may then lead to the
-    /// original cluster, and is not given to relays and agents.
+    /// Whether the address is known only from a data directory or database that may be a copy, or that of a removed
+    /// server. It may then lead to a cluster that this server is no part of, and is not given to relays and agents.
     pub may_be_foreign: bool,
     /// The server's `limits.memory`, as last reported; 0 if unknown.
     pub memory_bytes: u64,

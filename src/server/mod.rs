@@ -90,6 +90,7 @@ use self::io::Settings;
 use self::lookups::Lookups;
 use self::outputs::Outputs;
 use self::peers::Peers;
+pub(crate) use self::peers::is_made_under;
 use self::peers::keyring::KeyManager;
 use self::relay::role::RelayRole;
 use self::report::health::HealthMonitor;

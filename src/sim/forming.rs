@@ -1,7 +1,7 @@
 //! Clusters that form as Consul's do in containers, and whose containers leave, or are all replaced at once.
 //!
 //! The servers know each other only by name. A replacement keeps their disks and gives them other addresses, so a
-//! remembered address leads nowhere, or to another server.
+//! remembered address leads nowhere, or to another server. It also changes the key that admits servers.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::config::{Admit, LikeConsul};
 use crate::server::io::{ClusterSecrets, Input, Listener, ServerOrder, Settings};
-use crate::wire::raft::KeyFile;
+use crate::server::is_made_under;
+use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::context::{Event, Nemesis, SimContext};
-use super::host::machine::{HostNumber, address, host_of, replica_id};
+use super::host::machine::{Host, HostNumber, address, host_of, replica_id};
 use super::host::process::Process;
 use super::nemesis::ClusterNemesis;
 use super::operations::{Operation, step};
@@ -25,8 +26,11 @@ use super::world::World;
 const BOOTSTRAP: Duration = Duration::from_secs(3);
 /// Time for which a late server stays down after a replacement, which is long enough for health to report it.
 const LATENESS: Duration = Duration::from_secs(10);
-/// The key that admits servers with [`Admit::File`].
-const KEY: [u8; 32] = [7; 32];
+
+/// Returns the key that admits servers with [`Admit::File`], after this many changes.
+fn key(changes: u8) -> KeyFile {
+    KeyFile(vec![7 + changes; 32])
+}
 
 /// The servers that expect others, and the names that they are given. Spares expect nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,7 +160,7 @@ impl SimContext {
             Shape::Star => (servers, 0..0),
             Shape::Alone => (1, 0..0),
         };
-        let given = KeyFile(if admit == Admit::File { KEY.to_vec() } else { Vec::new() });
+        let given = if admit == Admit::File { key(self.hosts[host].key_changes) } else { KeyFile::default() };
         let advertise_rpc = address(self.address_number(host));
         Settings {
             bootstrap_expect: expect as u64,
@@ -196,6 +200,7 @@ impl World {
             self.die(host);
             let number = free.swap_remove(self.cx.rng.below(free.len() as u64) as usize);
             self.cx.host(host).address_number = Some(number);
+            self.cx.host(host).key_changes += 1;
             self.cx.note(&format!("server {host} moves to {}", address(number)));
         }
         if let Some(hub) = self.cx.options.forming.filter(|it| it.is_hub_late).and_then(|it| it.hub()) {
@@ -240,19 +245,26 @@ impl World {
     /// Checks that all servers that remain are members, and voters once the cluster is at rest.
     pub(super) fn check_formed(&mut self, is_at_rest: bool) {
         let cx = &mut self.cx;
-        if cx.options.forming.is_none() {
-            return;
-        }
+        let Some(Forming { admit, .. }) = cx.options.forming else { return };
         let Some(members) = cx.watch.leader().and_then(|leader| cx.watch.members(leader)).cloned() else {
             return cx.violation("the cluster has not formed, or has not returned".to_owned());
         };
+        // A member that is gone holds up the next rotation.
+        let is_member = |host| members.voters.iter().chain(&members.learners).any(|it| *it == replica_id(host));
+        let has_rotated = is_at_rest && (0..cx.hosts.len()).all(|host| !cx.hosts[host].gone || !is_member(host));
         for host in 0..cx.hosts.len() {
             let replica = replica_id(host);
             let has_joined = members.voters.contains(&replica) || !is_at_rest && members.learners.contains(&replica);
             if !has_joined && !cx.host(host).gone {
                 cx.violation(format!("server {host} has not joined: {members:?}"));
             }
-            if cx.host(host).secret.secret.0 == KEY {
+            let Host { secret: SecretFile { secret, before, .. }, key_changes, gone, .. } = &cx.hosts[host];
+            let is_a_key = (0..=*key_changes).any(|changes| *secret == key(changes));
+            let is_outdated = !before.0.is_empty() || !is_made_under(secret, &key(*key_changes));
+            if admit == Admit::File && has_rotated && !gone && is_outdated {
+                cx.violation(format!("server {host} accepts a secret that is older than the key that admits servers"));
+            }
+            if is_a_key {
                 cx.violation(format!("server {host} keeps the key that admits servers as the cluster's secret"));
             }
         }

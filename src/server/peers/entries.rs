@@ -174,6 +174,12 @@ impl Peers {
         }
     }
 
+    /// Whether a change of the key may have shut this server out, since no other has linked to it yet. Agents rely on
+    /// this server's key, so it must not lead them to the others.
+    fn may_be_shut_out(&self) -> bool {
+        self.machine.proofs.admits_by_key() && self.machine.peer_table.peers().all(|(_, peer)| peer.hello.is_none())
+    }
+
     fn record_entry(&self, cx: &ServerContext<'_>, record: &ServerRecord) -> ServerEntry {
         ServerEntry {
             name: record.name.clone(),
@@ -189,6 +195,7 @@ impl Peers {
             memory_bytes: recorded_memory(&record.build),
             // Nothing tells a database from its copy, except that the original's servers have never accepted a link.
             may_be_foreign: self.machine.ignores_former_peers
+                || self.may_be_shut_out()
                 || (cx.settings.shares_log && cx.settings.cluster.known.iter().all(|(id, _)| *id != record.id)),
             ..ServerEntry::default()
         }

@@ -26,6 +26,9 @@ use super::machine::{FrameOutcome, PeerAction, PeerMachine};
 const VERSION: u64 = 1;
 /// Maximum characters logged of another server's reason for refusing this one.
 const REASON_MAX: usize = 400;
+/// The log's text for [`NO_PROOF`] where a key admits servers, so that the cluster's secret is no remedy.
+const NO_KEY: &str = "it does not show the key that admits servers: give all servers the same key in Consul's encrypt, \
+                      or in cluster.secret_file";
 
 /// Cuts another server's reason for a refusal to the length that is logged.
 pub(super) fn shortened(reason: &str) -> String {
@@ -236,7 +239,14 @@ impl PeerMachine {
         self.turn_away(now, conn, is_incoming, why);
     }
 
+    /// Returns the reason for a refusal with the remedy that fits this server's settings.
+    fn explained<'a>(&self, reason: &'a str) -> &'a str {
+        let needs_key = self.proofs.admits_by_key() || self.asking.has_consul_membership;
+        if needs_key && LinkRefusal::of(reason) == LinkRefusal::NoProof { NO_KEY } else { reason }
+    }
+
     fn log_refusal(&mut self, now: Instant, Hello { server, .. }: &Hello, why: &str) {
+        let why = self.explained(why);
         let text = format!("refused a server: name={} address={} error={why:?}", server.name, server.rpc_addr);
         self.log_seldom(now, Level::Error, text);
     }
@@ -281,7 +291,8 @@ impl PeerMachine {
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
         self.last_refusal = Some((now, LinkRefusal::of(reason) == LinkRefusal::NoProof));
-        let text = format!("another server refused this one: address={address} error={:?}", shortened(reason));
+        let why = shortened(self.explained(reason));
+        let text = format!("another server refused this one: address={address} error={why:?}");
         self.log_seldom(now, Level::Error, text);
         self.links.on_refused(conn);
         self.close(conn);
@@ -337,7 +348,7 @@ impl PeerMachine {
                     "a server is not a member of this cluster: name={} address={}",
                     server.name, server.rpc_addr
                 );
-                self.log_seldom(now, Level::Warn, format!("{text} error={NO_PROOF:?}"));
+                self.log_seldom(now, Level::Warn, format!("{text} error={:?}", self.explained(NO_PROOF)));
                 self.turn_away(now, conn, is_incoming, NO_PROOF.to_owned());
             }
         }

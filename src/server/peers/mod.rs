@@ -60,6 +60,7 @@ use super::context::ServerContext;
 use super::io::{ClusterOutput, Output, Settings};
 
 pub(super) use self::keys::FreshKey;
+pub(crate) use self::proof::is_made_under;
 
 /// Interval between checks of servers, keys and digests while other servers exist.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

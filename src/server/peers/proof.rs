@@ -6,7 +6,7 @@
 //! be replayed on another link or reflected to its sender. It never contains the secret itself.
 //!
 //! **Invariant:** once every member has had a secret, a server is admitted only on the strength of its proof, unless
-//! `cluster.admit` is `all`.
+//! `cluster.admit` is `all`. A server that is no member must prove what a new one must, whatever it was before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,8 @@ use crate::wire::raft::{Hello, KeyFile, SecretFile};
 
 /// Bytes of a secret, of a challenge and of a signature.
 const BYTES: usize = 32;
+/// Bytes at the end of a secret that mark the key under which it was made.
+const MARK_BYTES: usize = 8;
 /// Maximum signatures kept from one proof: for the current secret, the previous one, and an operator-supplied one.
 const MACS_MAX: usize = 3;
 
@@ -27,10 +29,10 @@ const MACS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProvedSecret {
     Nothing,
-    /// The previous secret, which is still accepted from members.
-    Before,
-    /// The secret in force.
-    Secret,
+    /// A secret that is accepted only from members: the previous one, or the present one where a key admits servers.
+    OfMembers,
+    /// The secret or the key that admits new servers.
+    Admitting,
 }
 
 /// The signed fields of one side's first hello on a link.
@@ -162,15 +164,28 @@ impl Proofs {
     /// Returns a cluster's first secret: the operator's, or else a new one. A secret that admits servers for as long as
     /// it is configured must not outlast that as the cluster's own.
     pub(super) fn first_secret(&mut self) -> KeyFile {
-        if self.given.0.is_empty() || self.admit == Admit::File { self.fresh_secret() } else { self.given.clone() }
+        if self.given.0.is_empty() || self.admits_by_key() { self.fresh_secret() } else { self.given.clone() }
     }
 
     pub(super) fn admits_only_by_secret(&self) -> bool {
         self.admit == Admit::Secret
     }
 
+    /// Whether a configured key admits servers, in place of the cluster's secret.
+    pub(super) fn admits_by_key(&self) -> bool {
+        self.admit == Admit::File
+    }
+
+    /// Returns a new secret. Where a key admits servers, the secret carries the mark of that key, so that every later
+    /// leader can tell whether the key has changed.
     pub(super) fn fresh_secret(&mut self) -> KeyFile {
-        KeyFile(self.draw("secret"))
+        let secret = KeyFile(self.draw("secret"));
+        if self.admits_by_key() { marked(&secret, &self.given) } else { secret }
+    }
+
+    /// Whether the secret was made before the key that admits servers was set.
+    pub(super) fn predates_key(&self) -> bool {
+        self.admits_by_key() && !self.given.0.is_empty() && !is_made_under(&self.kept.secret, &self.given)
     }
 
     // Members.
@@ -259,11 +274,11 @@ impl Proofs {
             !secret.0.is_empty() && macs.any(|mac| hmac::verify(&key, &text, mac).is_ok())
         };
         // A secret from the members supersedes the operator's, which may have been rotated because it leaked.
-        let in_force = if self.kept.number == 0 { &self.given } else { &self.kept.secret };
-        if self.admit == Admit::All || shows(in_force) || (self.admit == Admit::File && shows(&self.given)) {
-            ProvedSecret::Secret
-        } else if shows(&self.kept.before) {
-            ProvedSecret::Before
+        let admitting = if self.kept.number == 0 || self.admits_by_key() { &self.given } else { &self.kept.secret };
+        if self.admit == Admit::All || shows(admitting) {
+            ProvedSecret::Admitting
+        } else if shows(&self.kept.secret) || shows(&self.kept.before) {
+            ProvedSecret::OfMembers
         } else {
             ProvedSecret::Nothing
         }
@@ -271,7 +286,7 @@ impl Proofs {
 
     /// Whether the link's peer may become a member. `is_named` says that the configuration lists its address.
     pub(super) fn may_join(&self, conn: ConnId, is_named: bool) -> bool {
-        self.by_certificate || self.shown(conn) == ProvedSecret::Secret || is_named && self.is_bootstrapping()
+        self.by_certificate || self.shown(conn) == ProvedSecret::Admitting || is_named && self.is_bootstrapping()
     }
 
     /// Whether servers that list each other in their configuration need no further proof. This holds until all members
@@ -292,9 +307,9 @@ impl Proofs {
             return true;
         }
         match self.shown(conn) {
-            ProvedSecret::Secret => true,
-            ProvedSecret::Before => self.is_member(replica),
-            ProvedSecret::Nothing if self.admit == Admit::File => false,
+            ProvedSecret::Admitting => true,
+            ProvedSecret::OfMembers => self.is_member(replica),
+            ProvedSecret::Nothing if self.admits_by_key() => false,
             ProvedSecret::Nothing => {
                 !self.kept.is_strict && self.is_member(replica) || is_named && self.is_bootstrapping()
             }
@@ -304,4 +319,16 @@ impl Proofs {
 
 fn key(secret: &KeyFile) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &secret.0)
+}
+
+/// Returns `secret` with its end replaced by a signature of the rest.
+fn marked(secret: &KeyFile, under: &KeyFile) -> KeyFile {
+    let random = &secret.0[..secret.0.len().saturating_sub(MARK_BYTES)];
+    let mark = hmac::sign(&key(under), &[&b"holdfast: a secret under this key, "[..], random].concat());
+    KeyFile([random, &mark.as_ref()[..MARK_BYTES]].concat())
+}
+
+/// Whether a cluster's secret was made while this key admitted servers.
+pub(crate) fn is_made_under(secret: &KeyFile, key: &KeyFile) -> bool {
+    marked(secret, key) == *secret
 }

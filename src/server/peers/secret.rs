@@ -1,5 +1,5 @@
 //! Distribution and rotation of the cluster's secret. The leader creates it, sends it to all members, and replaces it
-//! on request.
+//! on request, or when the key that admits servers has changed.
 //!
 //! The secret file is versioned, and the newer version wins whichever member sends it. The leader takes the next step
 //! only when all members have the current version: it requires proofs only once all have a secret, and retires the old
@@ -13,6 +13,7 @@ use crate::api::outcome::Reply;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
+use crate::wire::raft::disk::Shortage;
 use crate::wire::raft::{KeyFile, RaftFrame, SecretFile};
 
 use super::Peers;
@@ -26,8 +27,9 @@ pub(super) const PROOF_GRACE: Duration = Duration::from_secs(3);
 const VERSIONS_A_TERM: u64 = 1 << 16;
 
 impl PeerMachine {
-    /// Advances the creation or distribution of the secret, as the leader of `term`.
-    pub(super) fn look_at_secret(&mut self, term: u64) {
+    /// Advances the creation or distribution of the secret, as the leader of `term`. A rotation begins only if the
+    /// servers' disks have space.
+    pub(super) fn look_at_secret(&mut self, term: u64, has_space: bool) {
         if self.proofs.is_keeping() {
             return;
         }
@@ -46,7 +48,14 @@ impl PeerMachine {
         }
         if lacking.is_empty() && !(kept.is_strict && kept.before.0.is_empty()) {
             self.log_secret("all members have the cluster's secret: servers without it are refused");
+            if self.proofs.admits_by_key() && !kept.before.0.is_empty() {
+                self.log(Level::Info, "all members have the new secret: the former one is refused".to_owned());
+            }
             return self.next_secret(term, SecretFile { before: KeyFile::default(), is_strict: true, ..kept });
+        }
+        // A server that the former key admitted knows the secret, and could use it under a member's ID.
+        if lacking.is_empty() && has_space && self.proofs.predates_key() {
+            self.replace_secret(term, "it is older than the key that admits servers");
         }
         for replica in lacking {
             if let Some(conn) = self.links.to_replica(replica) {
@@ -73,11 +82,14 @@ impl PeerMachine {
                 names.join(",")
             ));
         }
-        let secret = self.proofs.fresh_secret();
-        self.log(Level::Info, "the cluster's secret is changed for another".to_owned());
-        let number = version(term, kept.number);
+        self.replace_secret(term, "an operator has asked for that");
+        Ok(version(term, kept.number))
+    }
+
+    fn replace_secret(&mut self, term: u64, why: &str) {
+        let (secret, kept) = (self.proofs.fresh_secret(), self.proofs.kept().clone());
+        self.log(Level::Info, format!("the cluster's secret is changed for another, because {why}"));
         self.next_secret(term, SecretFile { secret, before: kept.secret.clone(), ..kept });
-        Ok(number)
     }
 
     /// Whether most members have this version or a newer one on disk.
@@ -172,7 +184,7 @@ impl Peers {
             // The calls are retried at the next leader.
             return self.rotations.drain(..).for_each(|rotation| cx.calls.resume(rotation.call, Next::Hold));
         }
-        self.machine.look_at_secret(cx.leader.known.term.0);
+        self.machine.look_at_secret(cx.leader.known.term.0, cx.space.refusal_from(Shortage::Exhausted).is_none());
         self.perform(cx);
         let machine = &self.machine;
         let done = self.rotations.extract_if(.., |rotation| machine.most_have_secret(rotation.number));

@@ -91,6 +91,8 @@ pub struct Host {
     pub identity: Option<usize>,
     /// The number that the address derives from, if that is not the host's own: after a replacement.
     pub(in crate::sim) address_number: Option<usize>,
+    /// Number of times that the key which admits servers has changed in this server's settings.
+    pub(in crate::sim) key_changes: u8,
 }
 
 /// The server's id.

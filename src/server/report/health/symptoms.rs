@@ -10,6 +10,7 @@ use crate::api::quotas::used_in;
 use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
 use crate::base::health::{AUDIT_FAILING, Condition, STARTING, Severity};
 use crate::base::time::Instant;
+use crate::config::Admit;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
 use crate::server::forwarding::own_cluster::OWN_SERVER_OUTSIDE;
@@ -245,6 +246,9 @@ impl Observations {
             let (why, remedy) = match lacks_secret {
                 true if cx.settings.like_consul.counts_any => {
                     (", which lacks the cluster's key", "give all servers the same key in the setting encrypt")
+                }
+                true if cx.settings.like_consul.admit == Admit::File => {
+                    (", which lacks the cluster's key", "give all servers the same cluster.secret_file")
                 }
                 true => (
                     ", which does not have the cluster's secret",

@@ -64,6 +64,27 @@ impl Net {
         is_admitted
     }
 
+    /// Stops the third founder, and removes it from the cluster of the others.
+    fn remove_third(&mut self) {
+        self.kill(2);
+        let members = Membership { voters: vec![ReplicaId(100), ReplicaId(101)], ..Membership::default() };
+        for n in 0..2 {
+            self.hosts[n].voters = Some(members.voters.clone());
+            self.hosts[n].machine.as_mut().unwrap().on_members(self.now, &members);
+            self.take(n);
+        }
+    }
+
+    /// Starts the third founder with its disk and this key, and returns whether the others let it join.
+    fn readmits(&mut self, key: Option<u8>) -> bool {
+        self.restart_with(2, if key.is_some() { Admit::File } else { Admit::All }, key);
+        self.lead(0, Duration::from_secs(10));
+        let [first, second] = [0, 1].map(|n| self.hosts[n].machine.as_ref().unwrap());
+        let seen = [first.may_join(&id_of(2)), first.links.is_linked(&id_of(2)), second.links.is_linked(&id_of(2))];
+        assert_eq!(seen, [seen[0]; 3], "{key:?}: {:#?}", self.hosts[0].lines);
+        seen[0]
+    }
+
     /// Cuts or mends each path of a server at random. The server must be down, so that no open link loses frames.
     fn redraw_cuts(&mut self, n: usize) {
         for other in (0..self.hosts.len()).filter(|other| *other != n) {
@@ -186,6 +207,63 @@ fn former_key_admits_nobody_after_a_change() {
     let mut net = founded(Admit::File, Some(KEY));
     net.roll_out(OTHER_KEY);
     assert_eq!([Some(KEY), Some(OTHER_KEY)].map(|key| net.admits(key)), [false, true]);
+}
+
+#[test]
+fn removed_server_needs_the_present_key_although_it_has_the_secret() {
+    let mut net = founded(Admit::File, Some(KEY));
+    net.remove_third();
+    assert_eq!([None, Some(OTHER_KEY), Some(KEY)].map(|key| net.readmits(key)), [false, false, true]);
+    net.kill(2);
+    (0..2).for_each(|n| net.restart_with(n, Admit::File, Some(OTHER_KEY)));
+    assert_eq!([Some(KEY), Some(OTHER_KEY)].map(|key| net.readmits(key)), [false, true]);
+    assert!(net.hosts[2].lines.iter().any(|line| line.contains("refused this one") && line.contains("encrypt")));
+}
+
+#[test]
+fn changed_key_ends_the_secret_with_which_a_removed_server_could_pose_as_a_member() {
+    let mut net = founded(Admit::File, Some(KEY));
+    net.remove_third();
+    (0..2).for_each(|n| net.restart_with(n, Admit::File, Some(OTHER_KEY)));
+    net.lead(0, Duration::from_secs(6));
+    net.kill(1);
+    let removed = &mut net.hosts[2].settings;
+    (removed.server_id, removed.replica) = (id_of(1), ReplicaId(101));
+    net.start(2);
+    net.lead(0, Duration::from_secs(20));
+    assert!(!net.hosts[0].machine.as_ref().unwrap().links.is_linked(&id_of(1)));
+    assert_ne!(net.kept(2).secret, net.kept(0).secret);
+}
+
+#[test]
+fn secret_changes_with_the_key_and_only_then() {
+    for (admit, key) in [(Admit::File, Some(KEY)), (Admit::All, None)] {
+        let mut net = founded(admit, key);
+        let first = net.kept(0).secret.clone();
+        net.roll_out(OTHER_KEY);
+        let second = net.kept(0).clone();
+        assert!(second.secret != first && second.before.0.is_empty() && (1..3).all(|n| *net.kept(n) == second));
+        net.roll_out(OTHER_KEY);
+        net.lead(1, Duration::from_secs(3));
+        net.restart_with(2, Admit::File, None);
+        net.lead(2, Duration::from_secs(6));
+        assert!((0..3).all(|n| *net.kept(n) == second), "{admit:?}");
+    }
+}
+
+#[test]
+fn member_that_misses_two_changes_of_the_key_is_not_locked_out() {
+    let mut net = founded(Admit::File, Some(KEY));
+    net.kill(2);
+    let secrets = [OTHER_KEY, OTHER_KEY + 1].map(|key| {
+        (0..2).for_each(|n| net.restart_with(n, Admit::File, Some(key)));
+        net.lead(0, Duration::from_secs(6));
+        net.kept(0).secret.clone()
+    });
+    net.start(2);
+    net.lead(0, Duration::from_secs(10));
+    let last = net.kept(0);
+    assert!(!secrets.contains(&last.secret) && last.before.0.is_empty() && net.kept(2) == last);
 }
 
 #[test]

@@ -22,7 +22,7 @@ impl Net {
         while self.now < until {
             let at = Duration::from_nanos(self.now.as_nanos()) + Duration::from_millis(250);
             self.run(at);
-            self.hosts[leader].machine.as_mut().unwrap().look_at_secret(4);
+            self.hosts[leader].machine.as_mut().unwrap().look_at_secret(4, true);
             self.take(leader);
         }
     }

@@ -7,10 +7,10 @@ use super::Config;
 use super::reader::Values;
 use crate::base::secret::Token;
 
-/// `cluster.admit`: the servers that may join a cluster, besides those that have its secret.
+/// `cluster.admit`: the servers that may join a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Admit {
-    /// No others.
+    /// Those that have the cluster's secret.
     #[default]
     Secret,
     /// Those that have the secret of `cluster.secret_file`, which is then never the cluster's own.
@@ -134,8 +134,8 @@ impl ConsulTls {
     }
 }
 
-/// Secrets from Consul's settings, each of which stands in for the file of a key that is not set. They are never
-/// written to disk.
+/// Secrets from Consul's settings, each of which stands in for the file of a key that is not set. They are not
+/// written to disk, except for a gossip key that Consul had stored itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GivenSecrets {
     /// For `cluster.secret_file`.
@@ -160,6 +160,8 @@ pub(crate) struct FormerAgent {
     pub(crate) data_dir: PathBuf,
     /// Whether Consul would load the tokens that were set through its API.
     pub(crate) persists_tokens: bool,
+    /// Whether Consul would prefer its stored gossip keys to `encrypt`.
+    pub(crate) persists_gossip_keys: bool,
 }
 
 /// The configuration that Consul's command line names.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::config::consul::GivenSecrets;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Assignment, Config, LikeConsul, Overrides};
-use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
+use crate::edge::consul::server_dir::{AGENT_DIR, check_no_consul_data};
 use crate::edge::consul::settings::flags::CommandLine;
 use crate::edge::consul::settings::keys::{Translation, translate};
 use crate::edge::net::interfaces;
@@ -106,11 +106,15 @@ fn run(
     prepare_log: fn(&Config, &Logs),
 ) -> u8 {
     signals.leaves_on = all.leaves_on;
-    let warn = || all.warnings.iter().for_each(|text| log::warn!("{text}"));
+    let data_dir = all.former.as_ref().map(|former| former.data_dir.as_path());
+    let begin = || {
+        all.warnings.iter().for_each(|text| log::warn!("{text}"));
+        data_dir.map_or(Ok(()), |dir| all.gossip_key.remember(dir))
+    };
     if !all.is_server {
         let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
         return run_with(&reader, |loaded, logs| {
-            warn();
+            begin()?;
             serve(&reader, loaded, signals, logs, drop).map(after_leaving)
         });
     }
@@ -120,12 +124,8 @@ fn run(
         if loaded.config.relay.is_some() {
             return Err("this process starts a relay beside a server: leave role out".to_owned());
         }
-        let data_dir = all.former.as_ref().map(|former| former.data_dir.as_path());
         data_dir.filter(|_| !loaded.config.like_consul.may_start_empty).map_or(Ok(()), check_no_consul_data)?;
-        warn();
-        if let Some(dir) = data_dir.filter(|_| !all.secrets.cluster.0.is_empty()) {
-            remember_gossip_key(dir)?;
-        }
+        begin()?;
         prepare_log(&loaded.config, &logs);
         serve_both(&reader, loaded, read_all, signals, logs)
     })
@@ -140,7 +140,7 @@ fn serve_both(
 ) -> Result<u8, String> {
     let temporary = loaded.config.data_dir.is_none().then(DataFolder::temporary).transpose()?;
     let data_dir = loaded.config.data_dir.as_deref().or(temporary.as_ref().map(DataFolder::path));
-    let (config, state_dir) = (loaded.config.clone(), data_dir.map(|dir| dir.join("agent")).unwrap_or_default());
+    let (config, state_dir) = (loaded.config.clone(), data_dir.map(|dir| dir.join(AGENT_DIR)).unwrap_or_default());
     let system = |error: std::io::Error| error.to_string();
     let server_signals = signals.split_off().map_err(system)?;
     let (mut stop, mut stop_agent) = (server_signals.stopper().map_err(system)?, signals.stopper().map_err(system)?);

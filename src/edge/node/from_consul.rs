@@ -67,7 +67,8 @@ pub(crate) fn token_files(state_dir: &Path) -> [PathBuf; 2] {
 /// # Errors
 /// That directory cannot be read, unless `consul.start_empty` is set, or the result cannot be stored.
 pub(in crate::edge) fn inherit_volume(config: &Config) -> Result<(), String> {
-    let (dir, Some(FormerAgent { data_dir, persists_tokens })) = (&config.node.state_dir, &config.node.former) else {
+    let (dir, Some(FormerAgent { data_dir, persists_tokens, .. })) = (&config.node.state_dir, &config.node.former)
+    else {
         return Ok(());
     };
     if dir.join(identity::FILE).exists() {

@@ -1,6 +1,7 @@
 //! `holdfastd agent`, which takes the command line of Consul's agent.
 
 mod client;
+mod encrypt;
 mod halves;
 mod leaving;
 mod membership;

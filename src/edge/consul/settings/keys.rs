@@ -4,14 +4,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::flags::CommandLine;
-use super::process::{Process, decode_gossip_key};
+use super::process::Process;
 use super::read::Reader;
 use super::table::Verdict;
 use super::values::{ConsulSettings, quoted};
 use crate::base::secret::{self, Token};
 use crate::config::Overrides;
 use crate::config::consul::{ConsulSources, FormerAgent, GivenSecrets, JoinPorts, OPEN};
-use crate::edge::consul::server_dir::{self, OWN_DIR};
+use crate::edge::consul::gossip_key::GossipKey;
+use crate::edge::consul::server_dir::{AGENT_DIR, OWN_DIR};
 use crate::edge::net::interfaces::InterfaceAddress;
 use crate::edge::node::services_dir;
 
@@ -22,6 +23,8 @@ pub(in crate::edge) struct Translation {
     pub(in crate::edge) overrides: Overrides,
     pub(in crate::edge) is_server: bool,
     pub(in crate::edge) secrets: GivenSecrets,
+    /// The origin of the key in `secrets`, which the start must store.
+    pub(in crate::edge) gossip_key: GossipKey,
     pub(in crate::edge) sources: ConsulSources,
     /// Consul's data directory, unless the data is temporary.
     pub(in crate::edge) former: Option<FormerAgent>,
@@ -60,19 +63,19 @@ pub(in crate::edge) fn translate(
     let data_dir: Option<PathBuf> = consul.data_dir.clone().filter(|_| !line.is_dev);
     errors.extend((data_dir.is_none() && !line.is_dev).then(|| "-data-dir is needed, unless -dev is given".to_owned()));
     if let Some(own) = data_dir.as_ref().map(|dir| dir.join(OWN_DIR)) {
-        let (key, dir) = if *is_server { ("data_dir", own) } else { ("node.state_dir", own.join("agent")) };
+        let (key, dir) = if *is_server { ("data_dir", own) } else { ("node.state_dir", own.join(AGENT_DIR)) };
         it.set(key, quoted(&dir.to_string_lossy()));
     }
-    let mut key = process.gossip_key.clone();
-    if *is_server {
-        let stored = data_dir.as_deref().filter(|_| key.is_none()).map(server_dir::stored_gossip_key);
-        let stored = stored.transpose().map_err(|why| errors.push(why)).ok().flatten().flatten();
-        key = key.or(stored.map(|text| decode_gossip_key(&text).unwrap_or(text)));
-        let has_key = key.as_ref().is_some_and(|key| !key.is_empty());
-        errors.extend(it.server_keys(has_key, data_dir.as_deref().is_some_and(server_dir::had_gossip_key)).err());
-    } else {
-        errors.extend(it.client_keys().err());
-    }
+    let (persists_tokens, persists_gossip_keys) = (acls.persists_tokens, process.persists_gossip_keys);
+    let former = data_dir.map(|data_dir| FormerAgent { data_dir, persists_tokens, persists_gossip_keys });
+    let gossip_key = GossipKey::find(process.gossip_key.as_deref(), former.as_ref(), *is_server);
+    errors.extend(match &gossip_key {
+        Err(why) => Some(why.clone()),
+        Ok(found) if *is_server => it.server_keys(!found.key.0.is_empty(), found.had_key).err(),
+        Ok(_) => it.client_keys().err(),
+    });
+    let gossip_key = gossip_key.unwrap_or_default();
+    it.warnings.extend(gossip_key.warnings.iter().cloned());
     for finding in &consul.findings {
         match finding.verdict {
             Verdict::Served | Verdict::Taken | Verdict::Unneeded => {}
@@ -85,13 +88,14 @@ pub(in crate::edge) fn translate(
     }
     let (set, log) = (it.keys.into_iter().map(Into::into).chain(line.set.iter().cloned()), process.log_filter.clone());
     let local = acls.local.in_force(&Default::default());
-    let (cluster, consul, dns) = (Token(key.unwrap_or_default()), Token(local.default), Token(local.dns));
+    let (cluster, consul, dns) = (gossip_key.key.clone(), Token(local.default), Token(local.dns));
     Ok(Translation {
         overrides: Overrides { set: set.collect(), log, dev: line.is_dev, awaits_join: true, ..Overrides::default() },
         is_server: *is_server,
         secrets: GivenSecrets { cluster, consul, dns, ..acls.secrets.clone() },
         sources: line.sources.clone(),
-        former: data_dir.map(|data_dir| FormerAgent { data_dir, persists_tokens: acls.persists_tokens }),
+        gossip_key,
+        former,
         as_consul: Some((acls.is_enabled, process.ports)),
         leaves_on: process.leaves_on,
         warnings: it.warnings,
@@ -148,9 +152,10 @@ impl Translator<'_> {
             self.set("listen.join", SocketAddr::new(bind, ports.gossip));
         }
         address.iter().for_each(|address| self.set("advertise.rpc", SocketAddr::new(*address, ports.server)));
-        let admit = match has_key {
+        // Without its key, "file" admits only members.
+        let admit = match has_key || had_key {
             true => "file",
-            false if acls.is_enabled || had_key => "secret",
+            false if acls.is_enabled => "secret",
             false => "all",
         };
         for (key, value) in [

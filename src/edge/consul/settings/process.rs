@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base64::Engine;
-
 use super::read::Reader;
 use super::table::Verdict;
 use crate::base::time::{format_duration, parse_go_duration};
 use crate::config::CONSUL_VALUE_BYTES_MAX;
 use crate::config::consul::JoinPorts;
+use crate::edge::consul::gossip_key;
 
 /// The least value of `locks.min_ttl`.
 const TTL_MIN: Duration = Duration::from_secs(2);
@@ -27,18 +26,14 @@ pub(super) struct Process {
     pub(super) founders: u8,
     /// The key of `encrypt`, in hexadecimal.
     pub(super) gossip_key: Option<String>,
+    /// Whether Consul would prefer its stored gossip keys to `encrypt`.
+    pub(super) persists_gossip_keys: bool,
     /// Whether TERM, and whether INT, makes the process leave its cluster.
     pub(super) leaves_on: [bool; 2],
     pub(super) has_ui: bool,
     pub(super) log_filter: Option<String>,
     /// The limits, as keys with their values.
     pub(super) limits: Vec<(&'static str, String)>,
-}
-
-/// Returns a gossip key in hexadecimal, given its Base64.
-pub(super) fn decode_gossip_key(text: &str) -> Option<String> {
-    let bytes = base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?;
-    [16, 24, 32].contains(&bytes.len()).then(|| hex::encode(bytes))
 }
 
 fn log_filter(text: &str) -> Option<String> {
@@ -65,7 +60,8 @@ impl Reader {
             join: self.join_list(ports),
             has_join_list: self.get("retry_join").is_some(),
             founders: count.filter(|count| *count > 0).unwrap_or(is_alone.into()),
-            gossip_key: self.value("encrypt", key, decode_gossip_key),
+            gossip_key: self.value("encrypt", key, gossip_key::decode),
+            persists_gossip_keys: !self.is_on("disable_keyring_file"),
             leaves_on: [
                 self.switch("leave_on_terminate").unwrap_or(!is_server),
                 !self.switch("skip_leave_on_interrupt").unwrap_or(is_server),

@@ -229,7 +229,7 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("encrypt_verify_incoming", Flag, NO_GOSSIP),
     row("encrypt_verify_outgoing", Flag, NO_GOSSIP),
     row("encrypt_*", Block, NOT_CONSULS).agent(MISSPELT),
-    row("disable_keyring_file", Flag, NO_GOSSIP).flags(&["disable-keyring-file"]),
+    row("disable_keyring_file", Flag, NO_GOSSIP).agent((Taken, "cluster.secret_file")).flags(&["disable-keyring-file"]),
     row("gossip_*", Block, NO_GOSSIP),
     row("serf_lan", Text, NO_GOSSIP).flags(&["serf-lan-bind"]),
     row("serf_lan_allowed_cidrs", List, CERTIFICATE).agent(NO_FILTER).flags(&["serf-lan-allowed-cidrs"]),

@@ -5,14 +5,14 @@ use std::fs;
 
 use super::interfaces;
 use crate::config::{Admit, Config};
-use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
+use crate::edge::consul::server_dir::check_no_consul_data;
 use crate::edge::consul::settings::flags::CommandLine;
 use crate::edge::consul::settings::keys::{Translation, translate};
 
 const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
 
 /// Translates flags that spaces separate, and then each text as `-hcl`.
-fn read(flags: &str, texts: &[&str]) -> Result<Translation, String> {
+pub(super) fn read(flags: &str, texts: &[&str]) -> Result<Translation, String> {
     let texts = texts.iter().map(|text| format!("-hcl={text}"));
     let words: Vec<OsString> = flags.split_whitespace().map(str::to_owned).chain(texts).map(Into::into).collect();
     translate(&CommandLine::parse(&words)?, interfaces()).map_err(|errors| errors.join("\n"))
@@ -83,8 +83,9 @@ fn a_server_that_has_had_a_gossip_key_stays_closed() {
     let dir = tempfile::tempdir().unwrap();
     let flags = format!("-server -bootstrap -data-dir {}", dir.path().display());
     assert_eq!(config(&flags, &[]).like_consul.admit, Admit::All);
-    remember_gossip_key(dir.path()).unwrap();
-    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::Secret);
+    read(&format!("{flags} {KEY}"), &[]).unwrap().gossip_key.remember(dir.path()).unwrap();
+    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::File);
+    assert_eq!(read(&flags, &[]).unwrap().secrets.cluster.0, "");
     fs::create_dir(dir.path().join("serf")).unwrap();
     fs::write(dir.path().join("serf/local.keyring"), format!("[{:?}]", &KEY["-encrypt=".len()..])).unwrap();
     assert_eq!(read(&flags, &[]).unwrap().secrets, read(&format!("{flags} {KEY}"), &[]).unwrap().secrets);

@@ -3,6 +3,7 @@
 mod access;
 mod agent;
 mod data_dir;
+mod gossip_key;
 mod table;
 mod template;
 mod values;

@@ -6,18 +6,21 @@ use super::*;
 use crate::rig::cli::{self, Ran};
 use crate::rig::throughout;
 
-const OTHER_KEY: &str = "-encrypt=YW5vdGhlciBrZXkgZm9yIHRoZXNlIHRlc3RzIDMyYi4=";
+pub(super) const OTHER_KEY: &str = "-encrypt=YW5vdGhlciBrZXkgZm9yIHRoZXNlIHRlc3RzIDMyYi4=";
 
 /// A process with its volume.
 pub(super) struct Container {
     pub(super) daemon: Daemon,
-    volume: TempDir,
+    pub(super) volume: TempDir,
     pub(super) flags: Vec<String>,
 }
 
 impl Container {
     pub(super) fn at(rpc: SocketAddr, flags: &[&str]) -> Container {
-        let volume = tempfile::tempdir().unwrap();
+        Container::on(tempfile::tempdir().unwrap(), rpc, flags)
+    }
+
+    pub(super) fn on(volume: TempDir, rpc: SocketAddr, flags: &[&str]) -> Container {
         let daemon = start(rpc, volume.path(), flags);
         Container { daemon, volume, flags: flags.iter().map(|flag| (*flag).to_owned()).collect() }
     }

@@ -142,7 +142,8 @@ fn damaged_backup_is_logged_and_not_counted() {
     });
     let mut bytes = fs::read(&three[1]).unwrap();
     let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    // A single bit may only change how a run of zeros is compressed.
+    bytes[middle..middle + 16].iter_mut().for_each(|byte| *byte ^= 0xff);
     fs::write(&three[1], &bytes).unwrap();
 
     // Read back at the next round: here that of a change.

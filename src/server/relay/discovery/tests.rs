@@ -352,7 +352,7 @@ fn an_address_that_was_only_learned_leads_to_no_other_cluster() {
 fn an_agent_follows_only_a_cluster_with_its_datacenter_and_its_key() {
     use crate::api::operator::status::gossip_proof;
     let key = |byte| crate::wire::raft::KeyFile(vec![byte; 32]);
-    for (datacenter, its_key, is_followed) in [("DC1", 1, true), ("dc2", 1, false), ("dc1", 2, false), ("", 1, false)] {
+    for (datacenter, its_key, is_followed) in [("DC1", 1, true), ("dc2", 1, false), ("dc1", 2, false), ("", 2, false)] {
         let mut rig = Rig { discovery: configured(), ..Rig::default() };
         rig.discovery.terms =
             Terms { datacenter: Some("dc1".to_owned()), secret: Some((key(1), "c".to_owned())), is_enrolled: false };

@@ -35,22 +35,32 @@ impl Rules {
         blocks.flat_map(|block| select(block).iter().flatten().map(|rule| (&*block.name, rule))).collect()
     }
 
+    /// Returns the paths that have a rule for the variables of `namespace`, each with whether it denies.
+    fn variable_paths(&self, namespace: &str) -> BTreeSet<(&str, bool)> {
+        let rules = self.paths_in(namespace, |block| &block.variables).into_iter();
+        rules.map(|(_, rule)| (&*rule.name, rule.denies())).collect()
+    }
+
     /// Returns the rules for the keys of `namespace` that are lost if `new` replaces this policy.
     ///
     /// An edit within `keys` blocks is deliberate. So a rule counts only if `new` has no rule for keys at all, or still
-    /// has the path as a variable and no new rule for it as a key.
+    /// has the path as a variable and no new rule for it as a key. A deny that both blocks had also counts if `new`
+    /// denies another path only for variables, which may be meant to replace it.
     pub(crate) fn keys_lost_to(&self, new: &Rules, namespace: &str) -> LostKeys<'_> {
         let mut rules = self.paths_in(namespace, |block| &block.keys);
         let stored: BTreeSet<_> = rules.iter().map(|&(_, rule)| rule.path_and_capabilities()).collect();
         let keys = new.paths_in(namespace, |block| &block.keys).into_iter();
         let keys: BTreeSet<_> = keys.map(|(_, rule)| rule.path_and_capabilities()).collect();
         let edited: BTreeSet<&str> = keys.difference(&stored).map(|(path, _)| *path).collect();
-        let variables = new.paths_in(namespace, |block| &block.variables).into_iter();
-        let variables: BTreeSet<_> = variables.map(|(_, rule)| (&*rule.name, rule.denies())).collect();
+        let [former, variables] = [self, new].map(|policy| policy.variable_paths(namespace));
+        let key_paths: BTreeSet<&str> = keys.iter().map(|(path, _)| *path).collect();
+        let has_new_deny = variables.difference(&former).any(|(path, denies)| *denies && !key_paths.contains(path));
         rules.retain(|(_, rule)| {
+            let as_variable = (&*rule.name, rule.denies());
+            let is_replaced = has_new_deny && rule.denies() && former.contains(&as_variable);
             !keys.contains(&rule.path_and_capabilities())
                 && !edited.contains(&*rule.name)
-                && (keys.is_empty() || variables.contains(&(&*rule.name, rule.denies())))
+                && (keys.is_empty() || variables.contains(&as_variable) || is_replaced)
         });
         // A list that is cut short shows the denies.
         rules.sort_by_key(|(_, rule)| !rule.denies());

@@ -75,6 +75,7 @@ fn a_policy_that_outgrows_the_limit_keeps_its_rules() {
 #[test]
 fn only_a_text_that_may_rely_on_its_variables_loses_keys() {
     const OPENED: &str = r#"path "app/secret" { capabilities = ["list"] }"#;
+    const WIDENED: &str = r#"path "app/secret*" { capabilities = ["deny"] }"#;
     let in_default = |variables: &[&str], keys: &[&str]| policy("default", variables, keys);
     let (old, mixed) = (in_default(&[APP, SECRET], &[]), in_default(&[SECRET], &[VAULT, OPENED]));
     let elsewhere = policy("prod", &[APP, SECRET], &[]);
@@ -83,6 +84,8 @@ fn only_a_text_that_may_rely_on_its_variables_loses_keys() {
         (&old, in_default(&[APP], &[]), "app/secret app/*", true),
         (&old, in_default(&[APP, SECRET], &[APP]), "app/secret", true),
         (&mixed, mixed.clone(), "app/secret", true),
+        (&old, in_default(&[APP, WIDENED], &[APP]), "app/secret", true),
+        (&old, in_default(&[APP, WIDENED], &[APP, WIDENED]), "", false),
         (&old, in_default(&[APP, SECRET], &[SECRET]), "app/*", false),
         (&old, in_default(&[], &[]), "app/secret app/*", false),
         (&old, policy("*", &[APP, SECRET], &[APP, SECRET]), "", false),

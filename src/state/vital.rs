@@ -16,7 +16,8 @@ impl State {
     /// Returns the index of the last vital change. A state that was read from a snapshot may give a later one.
     pub(crate) fn vital_index(&self) -> Index {
         let of_ca = Index(self.authorities().map_or(0, |present| present.generation));
-        self.access_changed_at().max(self.signing_keys_index()).max(self.recovery.index).max(of_ca)
+        let of_keys = self.signing_keys_index().max(self.recovery.index).max(self.conversion_index());
+        self.access_changed_at().max(of_keys).max(of_ca)
     }
 
     /// Returns the index of the last command that [`State::changes_access`], or of the last restore.

@@ -113,6 +113,8 @@ pub struct CarriedKeys {
 pub struct TokenKeys {
     /// The number of this object's format, which fixes the derivation.
     pub format: u64,
+    /// The accessor of the token, whose digest is a random one in the snapshot's state.
+    pub accessor_id: String,
     /// The salt of the derivation.
     pub salt: String,
     /// As in [`CarriedKeys`].

@@ -1,5 +1,8 @@
 //! The keys of the key ring that a snapshot carries in its `meta.json`, encrypted with the recovery key. A container's
 //! scheduled snapshot has them a second time, for the holder of the configured management token.
+//!
+//! The digest of that token would confirm a guess much faster than the keys do. The snapshot's state therefore has a
+//! random digest in its place, and the restore makes the true one from the encrypted copy of the token's secret.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -11,6 +14,8 @@ use crate::api::auth::secrets::secret_uuid;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::secret::Token;
 use crate::state::State;
+use crate::state::secret::copies::Holder;
+use crate::state::secret::digest_of;
 use crate::wire::archive::{CarriedKeys, Meta, TokenKeys};
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
@@ -77,6 +82,7 @@ pub(super) fn pack(state: &State, ring: &VariableCipher, recovery: Option<&Recov
 #[derive(Clone)]
 pub(crate) struct KeysForToken {
     token: Token,
+    accessor_id: String,
     salt: String,
     roots: Vec<(String, Vec<u8>)>,
 }
@@ -89,19 +95,60 @@ impl std::fmt::Debug for KeysForToken {
 }
 
 impl KeysForToken {
-    pub(crate) fn new(token: &Token, state: &State, ctx: &Ctx) -> Option<KeysForToken> {
-        let roots = roots(state, ctx.cipher.as_deref()?);
-        Some(KeysForToken { token: token.clone(), salt: secret_uuid(ctx, 0), roots })
+    /// Also hides the token's digest in `state`. Returns `None` if the state is not ready for that.
+    pub(crate) fn new(token: &Token, state: &mut State, ctx: &Ctx) -> Option<KeysForToken> {
+        let ring =
+            ctx.cipher.as_deref().filter(|ring| state.stores_digests() && state.is_key_listed(ring.active_id()))?;
+        let accessor_id = state.token_by_secret(&token.0)?.body.accessor_id.clone();
+        store_secret(state, &accessor_id, &digest_of(&secret_uuid(ctx, 1)), &token.0, ring)?;
+        Some(KeysForToken { token: token.clone(), accessor_id, salt: secret_uuid(ctx, 0), roots: roots(state, ring) })
     }
 
     /// Encrypts the keys, which is slow, and adds them to those that the snapshot carries.
     pub(crate) fn add_to(self, meta: &mut Meta) {
-        let KeysForToken { token, salt, roots } = self;
+        let KeysForToken { token, accessor_id, salt, roots } = self;
         if let Some(carried) = &mut meta.keyring
             && let Some(cipher) = cipher_of_token(&token, &salt)
         {
-            carried.by_token = Some(TokenKeys { format: TOKEN_FORMAT, salt, keys: encode(roots, Some(&cipher)) });
+            let keys = encode(roots, Some(&cipher));
+            carried.by_token = Some(TokenKeys { format: TOKEN_FORMAT, accessor_id, salt, keys });
         }
+    }
+}
+
+/// Stores a token's secret under `digest`.
+fn store_secret(state: &mut State, accessor_id: &str, digest: &str, secret: &str, ring: &VariableCipher) -> Option<()> {
+    let encrypted = ring.encrypt_secret(digest, secret.as_bytes()).ok()?;
+    state.replace_token_digest(accessor_id, digest, encrypted);
+    Some(())
+}
+
+/// The token whose digest a snapshot hides, and the snapshot's keys.
+pub(crate) struct HiddenToken {
+    accessor_id: String,
+    roots: Vec<(String, Vec<u8>)>,
+}
+
+impl HiddenToken {
+    /// Finds the token if one of `secrets`, which are tokens or recovery keys, opens the snapshot. This is slow. If a
+    /// token does, `carried` is left unencrypted.
+    pub(crate) fn find(carried: &mut CarriedKeys, secrets: &[Token]) -> Option<HiddenToken> {
+        let accessor_id = carried.by_token.as_ref()?.accessor_id.clone();
+        if let Some(opened) = open_with_token(carried, secrets) {
+            *carried = opened;
+        }
+        let recovery_keys: Vec<_> = secrets.iter().flat_map(|secret| RecoveryKey::find_all(&secret.0)).collect();
+        Some(HiddenToken { accessor_id, roots: unpack(carried, &recovery_keys).ok()? })
+    }
+
+    /// Gives the token its true digest in the snapshot's state. Returns `None` if its secret cannot be decrypted.
+    pub(crate) fn reveal(&self, state: &mut State) -> Option<()> {
+        let stored = &state.token(&self.accessor_id)?.body.secret_id;
+        let copy = state.secret_copy(Holder::Token(&self.accessor_id), stored)?;
+        let (key_id, root) = self.roots.iter().find(|(key_id, _)| **key_id == *copy.encrypted.key_id)?;
+        let ring = VariableCipher::new(vec![EncryptionKey::derive(key_id, root).ok()?], key_id)?;
+        let secret = String::from_utf8(ring.decrypt_secret(copy).ok()?).ok()?;
+        store_secret(state, &self.accessor_id, &digest_of(&secret), &secret, &ring)
     }
 }
 

@@ -104,7 +104,7 @@ mod tests {
             let cause = limits.find_map(notice_at).unwrap().cause;
             assert!(cause.contains(if bytes == 0 { "fences of 1000" } else { "from 72 %" }), "{cause}");
             let begins_at = ctx.memory_bytes;
-            let is_restored = |limit| unpack(&archive, None, &FreeSpace::beside(&state, (limit, "s"))).is_ok();
+            let is_restored = |limit| unpack(&archive, None, &[], &FreeSpace::beside(&state, (limit, "s"))).is_ok();
             assert!(is_restored(begins_at / 8 * 7) && !is_restored(begins_at / 2), "{count} of {bytes} bytes");
         }
     }

@@ -78,8 +78,8 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Compress(archive) => JobOutcome::Compressed(archive.next_piece()),
         Work::Restore { archive, tokens } => {
             let cipher = job.ctx.cipher.as_deref().filter(|_| state.stores_digests());
-            let unpacked = unpack(archive, cipher, &FreeSpace::beside(state, smallest_limit(&job.ctx)));
-            JobOutcome::Unpacked(unpacked.map(|unpacked| Arc::new(unpacked.opened_with(tokens))))
+            let unpacked = unpack(archive, cipher, tokens, &FreeSpace::beside(state, smallest_limit(&job.ctx)));
+            JobOutcome::Unpacked(unpacked.map(Arc::new))
         }
     }
 }

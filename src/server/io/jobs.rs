@@ -86,7 +86,7 @@ pub enum Work {
     Restore {
         /// The archive.
         archive: Arc<Vec<u8>>,
-        /// The tokens that may open the archive's keys: the caller's, and the configured one.
+        /// The secrets that may open the archive: the caller's token or recovery key, and the configured token.
         tokens: [crate::base::secret::Token; 2],
     },
 }

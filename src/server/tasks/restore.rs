@@ -18,7 +18,7 @@ use ring::digest::{SHA256, digest};
 use self::free_space::FreeSpace;
 use self::plan::{Plan, Target};
 pub(in crate::server) use self::upload::{UPLOAD_IDLE, Upload};
-use crate::api::operator::carried_keys;
+use crate::api::operator::carried_keys::HiddenToken;
 use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
@@ -149,14 +149,6 @@ pub struct Unpacked {
     meta: Meta,
 }
 
-impl Unpacked {
-    /// Decrypts the keys that the snapshot carries, if one of these tokens opens them. This is slow.
-    pub(in crate::server) fn opened_with(mut self, tokens: &[Token]) -> Unpacked {
-        self.meta.keyring = self.meta.keyring.map(|it| carried_keys::open_with_token(&it, tokens).unwrap_or(it));
-        self
-    }
-}
-
 impl fmt::Debug for Unpacked {
     /// Prints only the size, never the contents.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -190,22 +182,31 @@ fn looked_through(bytes: &[u8], free_space: &FreeSpace) -> Result<(Meta, Vec<u8>
     Ok((meta, state, summary))
 }
 
-/// Unpacks an archive and validates the state in it. With a `cipher`, that state then has no readable secret.
+/// Unpacks an archive and validates the state in it. With a `cipher`, that state then has no readable secret. One of
+/// `secrets` may open a container's scheduled snapshot.
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored, worded for the caller.
 pub(in crate::server) fn unpack(
     bytes: &[u8],
     cipher: Option<&VariableCipher>,
+    secrets: &[Token],
     free_space: &FreeSpace,
 ) -> Result<Unpacked, String> {
     let failed = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
-    let (meta, mut state, summary) = looked_through(bytes, free_space).map_err(|error| failed(&error))?;
+    let (mut meta, mut state, summary) = looked_through(bytes, free_space).map_err(|error| failed(&error))?;
     let (mut keys, mut newest_command) = (summary.required_keys().cloned().collect(), summary.newest_command);
-    if let Some(cipher) = cipher.filter(|_| summary.has_readable_secrets()) {
+    let hidden = meta.keyring.as_mut().and_then(|carried| HiddenToken::find(carried, secrets));
+    let cipher = cipher.filter(|_| summary.has_readable_secrets());
+    if hidden.is_some() || cipher.is_some() {
         free_space.check_decoding(&summary, bytes.len()).map_err(|error| failed(&error))?;
         let mut read = snapshot::read(&state).map_err(|error| failed(&error))?;
-        read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
+        if let Some(hidden) = hidden {
+            hidden.reveal(&mut read).ok_or_else(|| failed(&"the secret of the configured token is damaged"))?;
+        }
+        if let Some(cipher) = cipher {
+            read.protect_secrets(|copy| cipher.reencrypt_secret(copy)).map_err(|error| failed(&error))?;
+        }
         state.clear();
         snapshot::write(&read)
             .try_for_each(|chunk| free_space.append(&mut state, &chunk))

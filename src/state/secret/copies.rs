@@ -157,6 +157,13 @@ impl State {
         Applied::default()
     }
 
+    /// Gives a token of an archive another digest, and the copy of its secret for that digest. No index changes.
+    pub(crate) fn replace_token_digest(&mut self, accessor_id: &str, digest: &str, encrypted: EncryptedItems) {
+        self.acl.replace_digest(accessor_id, digest);
+        let holder = Holder::Token(accessor_id).key().into();
+        self.keep_copies(&[SecretCopy { holder, digest: digest.into(), encrypted }]);
+    }
+
     /// Drops the copies of the secrets that a command has just ended.
     pub(in crate::state) fn drop_ended_copies(&mut self, command: &Command) {
         if self.secret_copies.rows.is_empty() {

@@ -61,8 +61,9 @@ impl Server {
         let ctx = self.own_ctx();
         // Without ACLs, anybody may save such a snapshot by hand.
         let is_open = self.settings.gives_open_snapshots && !self.settings.acl_enabled;
-        let for_token = self.backup_token(state).and_then(|token| KeysForToken::new(token, state, &ctx));
-        let (state, meta) = snapshot::contents(state, &ctx, is_open);
+        let mut state = state.clone();
+        let for_token = self.backup_token(&state).and_then(|token| KeysForToken::new(token, &mut state, &ctx));
+        let (state, meta) = snapshot::contents(&state, &ctx, is_open);
         let history_bytes = snapshot::saved_history_bytes(&ctx);
         BackupContents { state: Arc::new(state), history_bytes, meta, for_token, at: ctx.wall }
     }

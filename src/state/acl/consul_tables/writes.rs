@@ -139,6 +139,18 @@ impl ConsulTables {
 }
 
 impl AclTables {
+    /// Gives a token of either kind another digest, and changes no index.
+    pub(in crate::state) fn replace_digest(&mut self, accessor_id: &str, digest: &str) {
+        let secret_id = digest.to_owned();
+        if let Some(token) = self.tokens.row(accessor_id) {
+            let token = Token { body: AclToken { secret_id, ..token.body.clone() }, ..**token };
+            self.put_token(self.tokens.index(), Arc::new(token));
+        } else if let Some(token) = self.consul.tokens.row(accessor_id) {
+            let token = ConsulToken { secret_id, ..token.body.clone() };
+            self.consul.put_token(self.consul.tokens.index(), token);
+        }
+    }
+
     /// Applies `ConsulAclWrite`.
     pub(in crate::state) fn write_consul(
         &mut self,

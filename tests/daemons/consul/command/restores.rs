@@ -99,3 +99,40 @@ fn the_configured_token_and_services_outlast_the_restore_of_another_clusters_sna
     assert_eq!(root.get("kv/kept?raw").text(), "before");
     assert_eq!(root.with_token(&secret).get("kv/kept").status, 403);
 }
+
+#[test]
+fn a_file_that_opens_with_the_configured_token_lacks_its_digest_and_still_brings_it_back() {
+    const SHA256_OF_ROOT: &str = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2";
+    let has_digest = |file: &Path| {
+        let (_, state) = holdfast::internal::wire::archive::read(&fs::read(file).unwrap()).unwrap();
+        String::from_utf8_lossy(&state).contains(SHA256_OF_ROOT)
+    };
+    let old_dir = tempfile::tempdir().unwrap();
+    let [by_hand, key_file] = ["by-hand", "key"].map(|name| old_dir.path().join(name));
+    let (old, root) = start_with(old_dir.path(), "root");
+    assert!(root.put("kept", "value"));
+    let ask = |line: &[&str]| old.holdfast_as("root", line);
+    let recovery_key = eventually("the recovery key", || {
+        Some(ask(&["operator", "keyring", "recovery-key"])).filter(|ran| ran.status == Some(0))
+    });
+    until("the digest", || {
+        let _ = fs::remove_file(&by_hand);
+        run(&old, "root", &format!("operator snapshot save {}", by_hand.display()));
+        require(has_digest(&by_hand), "no digest")
+    });
+    // The file from before a restore is written like a scheduled one.
+    let restored = ask(&["operator", "snapshot", "restore", "--json", by_hand.to_str().unwrap()]).json();
+    let file = Path::new(restored["backup"]["file"].as_str().unwrap());
+    assert!(!has_digest(file));
+
+    for secret in ["root", recovery_key.out.as_str()] {
+        let new_dir = tempfile::tempdir().unwrap();
+        let (new, new_root) = start_with(new_dir.path(), "new-root");
+        fs::write(&key_file, secret).unwrap();
+        run(&new, "new-root", &format!("{} --keyring {}", restore(file), key_file.display()));
+        let root = new_root.with_token("root");
+        // The leader loads the snapshot's keys just after the restore.
+        eventually("the value", || (root.get("kv/kept?raw").text() == "value").then_some(()));
+        assert_eq!(root.get("acl/token/self").json()["SecretID"], "root");
+    }
+}

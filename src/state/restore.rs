@@ -122,8 +122,16 @@ impl State {
         cluster: &str,
     ) -> Applied {
         self.restore.take(end).map_or_else(refused, |mut restored| {
-            restored.drop_revoked_nodes(self, at, cluster.is_empty());
-            self.take_over(at, restored, min_index, scope, cluster)
+            let mut next = self.clone();
+            if next.rebuild_from(cluster).is_some() {
+                next.take_revocations(at, &restored);
+            }
+            restored.drop_revoked_nodes(&next, at, cluster.is_empty());
+            let applied = next.take_over(at, restored, min_index, scope, cluster);
+            if !applied.result.is_refusal() {
+                *self = next;
+            }
+            applied
         })
     }
 

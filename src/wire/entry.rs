@@ -683,6 +683,7 @@ commands! {
     /// the leader. Only the first such entry has an effect.
     112 "ACLPolicyUpsertRequestType" AclMigratePolicies,
     /// Like [`Command::RestoreFinish`] and its variants, but leaves out the nodes of revoked agents, and records a rebuild.
+    /// A later snapshot of the same cluster brings its revocations.
     113 "RestoreRequestType" RestoreScoped {
         /// The restore to finish.
         end: RestoreEnd,

@@ -250,6 +250,15 @@ impl State {
         applied
     }
 
+    /// Ends the enrolments that a snapshot has revoked. The restore of that snapshot then leaves out their nodes.
+    pub(super) fn take_revocations(&mut self, at: EntryPosition, snapshot: &State) {
+        for revoked in snapshot.enrolments().filter(|row| row.revoked_at.is_some()) {
+            if let Some(row) = self.enrolment(&revoked.id).filter(|row| row.revoked_at.is_none()).cloned() {
+                self.end_enrolment(at, &row);
+            }
+        }
+    }
+
     /// Marks an enrolment as revoked, and deletes its ACL token. The profile of an agent's machine ends with it.
     fn end_enrolment(&mut self, at: EntryPosition, row: &Enrolment) -> Applied {
         self.enrolments.put(at.index, Enrolment { revoked_at: Some(seconds(at)), ..row.clone() });

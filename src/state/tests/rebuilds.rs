@@ -144,3 +144,21 @@ fn the_node_and_the_instances_of_a_revoked_agent_do_not_return() {
         }
     }
 }
+
+#[test]
+fn a_later_snapshot_brings_its_revocations() {
+    let mut lost = World::of([Command::AuthorityReplace(NewAuthority::default())]);
+    for name in ["ann", "bob"] {
+        let [id, accessor_id] = [name; 2].map(str::to_owned);
+        let enrolment = Box::new(Enrolment { name: id.clone(), id, accessor_id, ..Default::default() });
+        lost.write_all([Command::Enrol { enrolment, token: Some(Box::new(token(name))) }]);
+    }
+    let rebuilt = rebuilt_from(&lost.state);
+    lost.write_all([Command::EnrolmentRevoke { id: "ann".to_owned() }]);
+    for scope in [Scope::DataAndLaterAcls, Scope::All] {
+        let mut new = rebuilt.clone();
+        new.restore_scoped(&lost.state, scope, LOST);
+        let access = |name| (new.state.enrolment(name).unwrap().revoked_at.is_none(), new.state.token(name).is_some());
+        assert_eq!(["ann", "bob"].map(access), [(false, false), (true, true)]);
+    }
+}

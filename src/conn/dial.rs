@@ -31,6 +31,19 @@ pub(super) enum DialPurpose {
     Node,
 }
 
+/// The use of a yamux session's streams.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StreamCounts {
+    /// Streams that are open, or that a call queues for.
+    pub open: usize,
+    /// Those of them that are not idle.
+    pub busy: usize,
+    /// Whether a call would find an idle stream.
+    pub has_idle: bool,
+    /// Whether another stream would be opened at once.
+    pub can_open: bool,
+}
+
 impl Conn {
     /// Creates an outbound connection for calls and streams. Sends 0x04 and performs a handshake if `tls` is set, then
     /// sends 0x06. [`Event::Ready`] reports when it is usable. The peer cannot make calls on it.
@@ -103,6 +116,19 @@ impl Conn {
     /// Returns the bytes that have arrived of the incomplete answer to a call.
     pub(crate) fn partial_answer_bytes(&self, stream: StreamId) -> usize {
         if let Layer::Streams(streams) = &self.layer { streams.partial_bytes(stream) } else { 0 }
+    }
+
+    /// Returns the use of the streams, if the connection is a yamux session.
+    pub(crate) fn stream_counts(&self) -> Option<StreamCounts> {
+        if let Layer::Streams(streams) = &self.layer { Some(streams.counts()) } else { None }
+    }
+
+    /// Asks the peer of a yamux session for a sign of life, which needs no stream.
+    pub(crate) fn ping(&mut self, now: Instant) {
+        if let Layer::Streams(streams) = &mut self.layer {
+            streams.ping();
+            self.settle(now);
+        }
     }
 
     /// Returns the reason, if any, why a pooled connection must not be used for another call (R3.5): it is closed, the

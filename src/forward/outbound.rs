@@ -6,6 +6,8 @@
 //!
 //! **Invariant:** every call ends in exactly one [`Output::Ended`], unless its owner cancels it first.
 
+mod waits;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +23,11 @@ use crate::wire::class::Class;
 use crate::wire::methods::RpcMethod;
 use crate::wire::msgpack::Msg;
 
+use self::waits::Queue;
+pub(crate) use self::waits::WaitLimits;
 use super::checks::Checks;
 use super::deadline::Deadline;
-use super::pool::{Pool, Wait};
+use super::pool::{Pool, TOO_MANY_CALLS, Wait};
 use super::suspects::Suspects;
 
 /// ID of an outbound call. Never reused.
@@ -39,6 +43,8 @@ pub(crate) struct OutboundRequest {
     pub body: Arc<[u8]>,
     /// Whether a stream is opened, rather than a call made.
     pub is_stream: bool,
+    /// Whether the request may keep its stream for minutes, so that it must stay out of the way of other calls.
+    pub waits: bool,
     /// If set, the request uses only a connection established after this time, because an older one failed it (R3.11).
     pub newer_than: Option<Instant>,
     /// Whether the request may go to a server of any cluster. Any other waits until its connection has been checked.
@@ -48,12 +54,28 @@ pub(crate) struct OutboundRequest {
 impl OutboundRequest {
     /// A plain call.
     pub(crate) fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
-        OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None, is_for_any_cluster: false }
+        OutboundRequest {
+            method: method.into(),
+            body,
+            is_stream: false,
+            waits: false,
+            newer_than: None,
+            is_for_any_cluster: false,
+        }
     }
 
     /// A plain call of a declared method.
     pub(crate) fn of<M: RpcMethod>(_: M, request: &M::Request) -> OutboundRequest {
         OutboundRequest::call(M::NAME, request.to_shared())
+    }
+
+    /// Hands the request to a connection. Returns `None` if that accepts no more.
+    fn start<T>(&self, now: Instant, conns: &mut Table<T>, conn: ConnId) -> Option<StreamId> {
+        let started = conns.work(conn, |c| match self.is_stream {
+            true => c.open_streaming(now, &self.method),
+            false => c.call(now, &self.method, &self.body),
+        });
+        started?.ok()
     }
 }
 
@@ -73,6 +95,8 @@ pub(crate) enum OutboundResult {
         /// Whether the request had been queued on a connection that was then lost.
         had_connection: bool,
     },
+    /// The request was not sent, because it waits, and the server's [`WaitLimits`] are reached.
+    Full,
     /// The call's deadline has passed. The request may have been sent.
     TimedOut,
 }
@@ -83,6 +107,7 @@ impl OutboundResult {
         match self {
             OutboundResult::Answered(result) => result,
             OutboundResult::Unsent { error, .. } => Err(Refusal::from(&*error)),
+            OutboundResult::Full => Err(Refusal::own(Class::NotSent, TOO_MANY_CALLS)),
             OutboundResult::Opened(..) | OutboundResult::Lost => Err(Refusal::own(Class::Broken, "stream closed")),
             OutboundResult::TimedOut => Err(Refusal::own(Class::Broken, "no answer in time")),
         }
@@ -125,7 +150,7 @@ pub(crate) enum Output<P> {
 /// The progress of an outbound call.
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// Waiting for a connection to be dialled or checked.
+    /// Waiting for a connection to be dialled or checked, or for a stream.
     Waiting(OutboundRequest),
     /// Sent on this stream.
     Sent((ConnId, StreamId)),
@@ -153,6 +178,8 @@ pub(crate) struct Outbound<P> {
     pool: Pool<Ticket>,
     suspects: Suspects,
     checks: Checks<Ticket>,
+    wait_limits: WaitLimits,
+    queues: BTreeMap<Arc<str>, Queue>,
     calls: BTreeMap<Ticket, Call<P>>,
     by_stream: BTreeMap<(ConnId, StreamId), Ticket>,
     deadlines: Timers<Ticket>,
@@ -162,11 +189,13 @@ pub(crate) struct Outbound<P> {
 
 impl<P: Clone> Outbound<P> {
     /// Creates an empty table. Pooled connections are closed after `idle_timeout` without a call.
-    pub(crate) fn new(idle_timeout: Duration) -> Outbound<P> {
+    pub(crate) fn new(idle_timeout: Duration, wait_limits: WaitLimits) -> Outbound<P> {
         Outbound {
             pool: Pool::new(idle_timeout),
             suspects: Suspects::default(),
             checks: Checks::default(),
+            wait_limits,
+            queues: BTreeMap::new(),
             calls: BTreeMap::new(),
             by_stream: BTreeMap::new(),
             deadlines: Timers::default(),
@@ -204,7 +233,13 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, to, conn, "suspect");
             }
         }
-        self.send(now, conns, ticket, Call::new(purpose, Arc::clone(to), Stage::Waiting(request)));
+        let waits = request.waits && self.wait_limits.conns > 0;
+        let call = Call::new(purpose, Arc::clone(to), Stage::Waiting(request));
+        if waits {
+            self.enqueue(now, conns, ticket, call);
+        } else {
+            self.send(now, conns, ticket, call);
+        }
         ticket
     }
 
@@ -224,41 +259,25 @@ impl<P: Clone> Outbound<P> {
         Some(self.last)
     }
 
-    fn send<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket, mut call: Call<P>) {
+    fn send<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket, call: Call<P>) {
         let (to, Stage::Waiting(request)) = (Arc::clone(&call.to), &call.stage) else { return };
         let mut unchecked = None;
-        for conn in self.pool.sessions_inline(&to) {
+        for conn in self.pool.sessions_for(&to, false) {
             self.outputs.push_back(Output::Count(Id::PoolCheck));
-            if let Some(reason) = conns.conn(conn).map_or(Some("closed"), |c| c.unusable()) {
-                self.outputs.push_back(Output::Count(Id::PoolCheckDead));
-                self.discard(now, conns, &to, conn, reason);
+            if self.discard_if_dead(now, conns, &to, conn) {
                 continue;
             }
             if !request.is_for_any_cluster && !self.checks.admits(conn) {
                 unchecked.get_or_insert(conn);
                 continue;
             }
-            let opened = conns.work(conn, |c| match request.is_stream {
-                true => c.open_streaming(now, &request.method),
-                false => c.call(now, &request.method, &request.body),
-            });
-            let Some(Ok(stream)) = opened else { continue };
-            let at = (conn, stream);
-            if request.is_stream {
-                self.pool.touch(now, &to, conn);
-                let how = OutboundResult::Opened(at, Arc::clone(&request.body));
-                return self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to, how });
+            if let Some(stream) = request.start(now, conns, conn) {
+                return self.on_started(now, ticket, call, (conn, stream));
             }
-            self.pool.began(now, &to, conn);
-            self.outputs.push_back(Output::Sent(ticket, call.purpose.clone()));
-            call.stage = Stage::Sent(at);
-            self.by_stream.insert(at, ticket);
-            self.calls.insert(ticket, call);
-            return;
         }
         if let Some(conn) = unchecked {
             if !self.checks.wait(&to, ticket) {
-                return self.unsent(ticket, call, "too many calls to this server", false);
+                return self.unsent(ticket, call, TOO_MANY_CALLS, false);
             }
             self.calls.insert(ticket, call);
             return self.outputs.extend(self.checks.begin(conn).then_some(Output::Check(to, conn)));
@@ -273,6 +292,20 @@ impl<P: Clone> Outbound<P> {
                 }
             }
         }
+    }
+
+    /// Records that a request has got its stream.
+    fn on_started(&mut self, now: Instant, ticket: Ticket, mut call: Call<P>, at: (ConnId, StreamId)) {
+        if let Stage::Waiting(OutboundRequest { is_stream: true, body, .. }) = &call.stage {
+            self.pool.touch(now, &call.to, at.0);
+            let how = OutboundResult::Opened(at, Arc::clone(body));
+            return self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to: call.to, how });
+        }
+        self.pool.began(now, &call.to, at.0);
+        self.outputs.push_back(Output::Sent(ticket, call.purpose.clone()));
+        call.stage = Stage::Sent(at);
+        self.by_stream.insert(at, ticket);
+        self.calls.insert(ticket, call);
     }
 
     /// Sets the deadline of a call that has just been made, unless it has ended already.
@@ -321,6 +354,8 @@ impl<P: Clone> Outbound<P> {
         if let Stage::Sent(at) = call.stage {
             self.by_stream.remove(&at);
             self.pool.ended(now, &call.to, at.0);
+        } else if let Some(queue) = self.queues.get_mut(&call.to) {
+            queue.tickets.remove(&ticket);
         }
         Some(call)
     }
@@ -410,10 +445,13 @@ impl<P: Clone> Outbound<P> {
     ) {
         let sessions = self.pool.sessions_inline(address);
         self.checks.end(conn, result.is_ok() && sessions.contains(&conn));
-        let waiters = self.checks.take_waiters(address);
+        let mut waiters = self.checks.take_waiters(address);
         match result {
             // A connection that has been replaced says nothing about its successor.
-            Err(error) if sessions.is_empty() || sessions.contains(&conn) => self.fail(now, waiters, &error),
+            Err(error) if sessions.is_empty() || sessions.contains(&conn) => {
+                waiters.extend(self.queues.remove(address).into_iter().flat_map(|queue| queue.tickets));
+                self.fail(now, waiters, &error)
+            }
             _ => self.send_all(now, conns, waiters),
         }
     }
@@ -452,7 +490,8 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// Takes the connections that have been silent since `since` out of the pool. Returns whether another is left.
+    /// Takes the connections that have been silent since `since` out of the pool. Returns whether one is left for
+    /// plain calls.
     fn retire_silent<T>(&mut self, now: Instant, conns: &mut Table<T>, address: &Arc<str>, since: Instant) -> bool {
         for conn in self.pool.sessions_inline(address) {
             if let Some(received_at) = conns.conn(conn).map(|c| c.received_at).filter(|at| *at <= since) {
@@ -460,7 +499,7 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, address, conn, "suspect");
             }
         }
-        !self.pool.sessions_inline(address).is_empty()
+        !self.pool.sessions_for(address, false).is_empty()
     }
 
     /// Closes dead and idle connections. `is_used` identifies those that carry something other than a call, which are
@@ -478,6 +517,14 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, &address, conn, "idle");
             }
         }
+    }
+
+    /// Discards a connection that can carry no more calls. Returns whether it did.
+    fn discard_if_dead<T>(&mut self, now: Instant, conns: &mut Table<T>, address: &Arc<str>, conn: ConnId) -> bool {
+        let Some(reason) = conns.conn(conn).map_or(Some("closed"), |c| c.unusable()) else { return false };
+        self.outputs.push_back(Output::Count(Id::PoolCheckDead));
+        self.discard(now, conns, address, conn, reason);
+        true
     }
 
     /// Removes a connection from the pool and drains it: calls in flight on it continue (R3.15).
@@ -546,8 +593,10 @@ impl<P: Clone> Outbound<P> {
         self.pool.counts()
     }
 
-    /// Returns the number of calls that wait for a connection to be dialled or checked.
+    /// Returns the number of calls that wait for a connection to be dialled or checked, or for a stream.
     pub(crate) fn waiting(&self) -> usize {
-        self.pool.waiting() + self.checks.waiting()
+        self.pool.waiting()
+            + self.checks.waiting()
+            + self.queues.values().map(|queue| queue.tickets.len()).sum::<usize>()
     }
 }

@@ -14,9 +14,12 @@ use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::wire::class::CLOSED_UNANSWERED;
 
-/// Maximum number of yamux sessions per address. Another is dialled only when the existing ones accept no more streams.
+/// The error of a call that finds no room.
+pub(super) const TOO_MANY_CALLS: &str = "too many calls to this server";
+/// Maximum number of yamux sessions per address, beside those for waits. Another is dialled only when the existing ones
+/// accept no more streams.
 const MAX_SESSIONS: usize = 4;
-/// Maximum number of calls and streams that wait for one dial.
+/// Maximum number of plain calls that wait for one dial.
 pub(super) const MAX_WAITING: usize = 4096;
 /// Maximum number of addresses in the pool.
 const MAX_ADDRESSES: usize = 1024;
@@ -43,6 +46,8 @@ struct Remote<W> {
     /// Connections that have left the pool but are still open. Their closing must not count as a failed dial.
     leaving: BTreeSet<ConnId>,
     dialling: bool,
+    /// Whether [`Pool::dial_for_waits`] began the dial in progress.
+    dials_for_waits: bool,
     /// Start of the dial in progress, if it is to replace silent connections.
     redialled_at: Option<Instant>,
     waiting: Vec<W>,
@@ -61,9 +66,16 @@ struct Session {
     used: Instant,
     /// Whether the server has answered a call on the connection.
     has_answered: bool,
+    /// Whether the connection carries only requests that wait.
+    is_for_waits: bool,
 }
 
 impl<W> Remote<W> {
+    /// Returns the number of connections that take plain calls.
+    fn shared(&self) -> usize {
+        self.sessions.iter().filter(|session| !session.is_for_waits).count()
+    }
+
     /// Counts a failed dial and starts the backoff.
     fn back_off(&mut self, now: Instant, error: &str) {
         self.refused = Some((self.backoff.next_attempt(now, FIRST_BACKOFF..=MAX_BACKOFF), error.into()));
@@ -99,28 +111,58 @@ impl<W> Pool<W> {
         sessions.iter().map(|session| session.conn).collect()
     }
 
+    /// Returns the connections to an address that carry only requests that wait, or the others.
+    pub(super) fn sessions_for(&self, address: &str, waits: bool) -> SmallVec<ConnId, 4> {
+        let sessions = self.remotes.get(address).map_or([].as_slice(), |place| &place.sessions);
+        sessions.iter().filter(|session| session.is_for_waits == waits).map(|session| session.conn).collect()
+    }
+
+    /// Returns the addresses that have connections for waits.
+    pub(super) fn addresses_with_waits(&self) -> Vec<Arc<str>> {
+        let found = self.remotes.iter().filter(|(_, place)| place.shared() < place.sessions.len());
+        found.map(|(address, _)| Arc::clone(address)).collect()
+    }
+
     /// Returns the connections to an address that were ready at or before `time`.
     pub(crate) fn sessions_by(&self, address: &str, time: Instant) -> Vec<ConnId> {
         let sessions = self.remotes.get(address).into_iter().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.since <= time).map(|session| session.conn).collect()
     }
 
-    /// Queues a waiter for a new connection, after no existing one accepted its call.
-    pub(crate) fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
+    /// Returns the entry of an address, or the reason why it must not be dialled now.
+    fn dialable(&mut self, now: Instant, address: &Arc<str>) -> Result<&mut Remote<W>, Arc<str>> {
         if !self.remotes.contains_key(address) && self.remotes.len() >= MAX_ADDRESSES {
             self.remotes.retain(|_, place| place.dialling || !place.sessions.is_empty());
             if self.remotes.len() >= MAX_ADDRESSES {
-                return Wait::Refused(who, "too many servers".into());
+                return Err("too many servers".into());
             }
         }
         let place = self.remote(address);
         if let Some((until, error)) = &place.refused
             && now < *until
         {
-            return Wait::Refused(who, Arc::clone(error));
+            return Err(Arc::clone(error));
         }
-        if place.waiting.len() >= MAX_WAITING || (!place.dialling && place.sessions.len() >= MAX_SESSIONS) {
-            return Wait::Refused(who, "too many calls to this server".into());
+        Ok(place)
+    }
+
+    /// Asks for another connection for requests that wait. Returns `true` if the caller must dial, and `false` if a dial
+    /// is in progress.
+    pub(super) fn dial_for_waits(&mut self, now: Instant, address: &Arc<str>) -> Result<bool, Arc<str>> {
+        let place = self.dialable(now, address)?;
+        let dials = !std::mem::replace(&mut place.dialling, true);
+        place.dials_for_waits |= dials;
+        Ok(dials)
+    }
+
+    /// Queues a waiter for a new connection, after no existing one accepted its call.
+    pub(crate) fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
+        let place = match self.dialable(now, address) {
+            Ok(place) => place,
+            Err(error) => return Wait::Refused(who, error),
+        };
+        if place.waiting.len() >= MAX_WAITING || (!place.dialling && place.shared() >= MAX_SESSIONS) {
+            return Wait::Refused(who, TOO_MANY_CALLS.into());
         }
         place.waiting.push(who);
         if place.dialling {
@@ -152,6 +194,7 @@ impl<W> Pool<W> {
             sessions: Vec::new(),
             leaving: BTreeSet::new(),
             dialling: false,
+            dials_for_waits: false,
             redialled_at: None,
             waiting: Vec::new(),
             backoff: Backoff::default(),
@@ -163,15 +206,17 @@ impl<W> Pool<W> {
     pub(crate) fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
         let place = self.remote(address);
         (place.dialling, place.refused) = (false, None);
+        // Plain calls get the connection if they need one.
+        let is_for_waits = std::mem::take(&mut place.dials_for_waits) && place.waiting.is_empty() && place.shared() > 0;
         // Newest first: it has the most capacity for streams.
-        place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now, has_answered: false });
+        place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now, has_answered: false, is_for_waits });
         std::mem::take(&mut place.waiting)
     }
 
     /// Records a failed dial, starts the backoff and returns the waiters.
     pub(crate) fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
-        (place.dialling, place.redialled_at) = (false, None);
+        (place.dialling, place.dials_for_waits, place.redialled_at) = (false, false, None);
         place.back_off(now, error);
         std::mem::take(&mut place.waiting)
     }

@@ -1,4 +1,4 @@
-//! Pooled connections that have fallen silent and were replaced, as after a firewall has lost their state.
+//! Pooled connections that have fallen silent beside another, as after a firewall has lost their state.
 //!
 //! Such a connection is closed only once its server has answered on another, and it has stayed silent nevertheless. The
 //! calls on it then move without waiting for the keepalive, while those at a server that was only stalled go on.
@@ -21,13 +21,18 @@ struct Suspect {
     close_at: Option<Instant>,
 }
 
-/// The replaced connections that are still open.
+/// The silent connections that are still open.
 #[derive(Debug, Default)]
 pub(super) struct Suspects(Vec<Suspect>);
 
 impl Suspects {
     pub(super) fn add(&mut self, conn: ConnId, address: &Arc<str>, received_at: Instant) {
         self.0.push(Suspect { conn, address: Arc::clone(address), received_at, close_at: None });
+    }
+
+    /// Adds a connection whose server is already known to answer on another.
+    pub(super) fn add_lagging(&mut self, now: Instant, conn: ConnId, address: &Arc<str>, received_at: Instant) {
+        self.0.push(Suspect { conn, address: Arc::clone(address), received_at, close_at: Some(now + GRACE) });
     }
 
     pub(super) fn remove(&mut self, conn: ConnId) {

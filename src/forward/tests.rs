@@ -14,7 +14,7 @@ use crate::conn::{Answer, Conn, Event, Limits, RpcCall, Security};
 use crate::mux::session;
 
 use super::deadline::Deadline;
-use super::outbound::{Outbound, OutboundRequest, OutboundResult, Output, Ticket};
+use super::outbound::{Outbound, OutboundRequest, OutboundResult, Output, Ticket, WaitLimits};
 
 const FAR: &str = "far:4647";
 
@@ -66,7 +66,10 @@ impl Relay {
         Relay {
             now,
             conns,
-            outbound: Outbound::new(Duration::from_secs(60)),
+            outbound: Outbound::new(
+                Duration::from_secs(60),
+                WaitLimits { conns: 2, streams: limits().mux.max_streams },
+            ),
             far: Table::default(),
             held: Vec::new(),
             dials: Vec::new(),
@@ -88,6 +91,7 @@ impl Relay {
                 is_quiet &= event == Event::Settled;
                 self.on_event(id, event);
             }
+            self.outbound.send_queued(self.now, &mut self.conns);
             while let Some(output) = self.outbound.poll_output() {
                 is_quiet = false;
                 self.on_output(output);
@@ -138,7 +142,8 @@ impl Relay {
         let (now, address) = (self.now, Arc::from(FAR));
         match event {
             Event::Call(call) => {
-                let outgoing = OutboundRequest::call(&call.method, call.body.into());
+                let waits = call.method == "A.Wait";
+                let outgoing = OutboundRequest { waits, ..OutboundRequest::call(&call.method, call.body.into()) };
                 let origin = (id, call.stream, call.seq);
                 let ticket = self.outbound.call(now, &mut self.conns, &address, origin, outgoing);
                 self.ends.insert(ticket, Vec::new());
@@ -169,6 +174,7 @@ impl Relay {
                     }
                     OutboundResult::Answered(Err(refusal)) => ("refused", Some(refusal.text)),
                     OutboundResult::Lost | OutboundResult::Opened(..) => ("lost", Some("lost".to_owned())),
+                    OutboundResult::Full => ("full", Some("full".to_owned())),
                     OutboundResult::TimedOut => ("timed out", Some("timed out".to_owned())),
                     OutboundResult::Unsent { error, .. } => ("unsent", Some(error.to_string())),
                 };
@@ -254,7 +260,8 @@ proptest! {
         let mut relay = Relay::new();
         for step in steps {
             match step {
-                0..=2 => drop(relay.client.call(relay.now, "A.B", &[0x80])),
+                0 | 1 => drop(relay.client.call(relay.now, "A.B", &[0x80])),
+                2 => drop(relay.client.call(relay.now, "A.Wait", &[0x80])),
                 3 => relay.dial(true),
                 4 => relay.dial(false),
                 5 => relay.cut(),

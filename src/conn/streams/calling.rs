@@ -5,6 +5,7 @@
 
 use crate::base::id::StreamId;
 use crate::conn::CannotOpen;
+use crate::conn::dial::StreamCounts;
 use crate::conn::liveness::IdleBytes;
 use crate::conn::rpc_client::{Request, RpcClient};
 use crate::conn::stream::{Disposition, LayerContext, Stream};
@@ -111,6 +112,16 @@ impl Streams {
     pub(in crate::conn) fn liveness_state(&self) -> IdleBytes {
         let gone_away = self.peer_gone || self.draining;
         IdleBytes::Session { over: self.over, gone_away, data: self.tally.stray }
+    }
+
+    pub(in crate::conn) fn counts(&self) -> StreamCounts {
+        let open = self.mux.streams() + self.waiting.len();
+        let can_open = self.waiting.is_empty() && self.mux.may_open().is_ok();
+        StreamCounts { open, busy: open.saturating_sub(self.idle.len()), has_idle: !self.idle.is_empty(), can_open }
+    }
+
+    pub(in crate::conn) fn ping(&mut self) {
+        self.mux.ping();
     }
 
     /// Whether the session has stream IDs left.

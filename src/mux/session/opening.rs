@@ -80,6 +80,13 @@ impl MuxSession {
         }
     }
 
+    /// Sends a ping that only makes the peer send something. Its value is neither the probe's nor a keepalive's.
+    pub(crate) fn ping(&mut self) {
+        if !self.ended {
+            self.write(FrameType::Ping, SYN, 0, PROBE - 1);
+        }
+    }
+
     /// Whether the peer has answered the probe.
     pub(crate) fn is_probe_answered(&self) -> bool {
         self.probed == Some(true)

@@ -115,6 +115,9 @@ impl Server {
                     forwarding.on_stream_unsent(cx, streams, key, ticket, &error)
                 })
             }
+            (Purpose::Stream(key), OutboundResult::Full) => self.forward_stream(now, key, |forwarding, cx, streams| {
+                forwarding.on_no_room_for_stream(cx, streams, key, ticket)
+            }),
             (Purpose::Stream(_) | Purpose::MovePing, _) => {}
             (Purpose::NodeSearch(ask), how) => {
                 if let Some(verdict) = self.forwarding.searches.on_answer(ask, to, how) {

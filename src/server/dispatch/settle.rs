@@ -57,6 +57,7 @@ impl Server {
     ///    batch of entries are sent together.
     /// 6. The input's stages.
     /// 7. The requests of this server's own sessions.
+    /// 8. The outbound calls that queue for a stream.
     ///
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
@@ -90,7 +91,7 @@ impl Server {
             // The key of a session that is opened now would follow the conversion of secrets in the log.
             } else if self.forwarding.stamps.has_action() && !self.tasks.conversion.is_in_flight {
                 self.drive_own_sessions(now);
-            } else {
+            } else if !self.forwarding.outbound.send_queued(now, &mut self.conns.table) {
                 break;
             }
         }

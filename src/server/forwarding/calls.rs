@@ -29,7 +29,7 @@ use super::Purpose;
 use super::batching::is_lookup;
 use super::body::body_for;
 use super::callers::{effects_of, for_client};
-use super::errors::{no_path_to_region, region_unreachable, reply_too_large, request_too_large};
+use super::errors::{no_path_to_region, region_unreachable, reply_too_large, request_too_large, too_many_waits};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
 use super::trust::NOT_A_MAP;
@@ -111,6 +111,7 @@ impl Forwarding {
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
         };
         let mut outgoing = OutboundRequest {
+            waits: active.may_wait(),
             newer_than: active.retries.newer_than(),
             ..OutboundRequest::call(active.query.method.name, body)
         };
@@ -225,6 +226,12 @@ impl Forwarding {
                 self.on_forward_failed(cx, id, ForwardFailure::Lost, ErrorKind::Other)
             }
             OutboundResult::TimedOut => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
+            OutboundResult::Full => {
+                cx.outputs.metrics.count_labelled(Id::Forwarded, "unsent");
+                self.shared.on_error(id);
+                self.cancel_forward(cx, id);
+                Next::fail(too_many_waits(cx.settings))
+            }
             OutboundResult::Unsent { error, had_connection } => {
                 if had_connection && let Some(active) = cx.calls.active(id) {
                     active.retries.lose(cx.now);
@@ -236,10 +243,13 @@ impl Forwarding {
         }
     }
 
-    /// Handles the timeout of a forwarded call. An answer that is still arriving gets more time.
+    /// Handles the timeout of a forwarded call. An answer that is still arriving gets more time, and so does a call
+    /// whose queue for streams still moves.
     pub(in crate::server) fn on_forward_timeout(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
         let ticket = cx.calls.active(id).and_then(ActiveCall::forwarded_mut).map(|elsewhere| elsewhere.ticket);
-        if ticket.is_some_and(|ticket| self.outbound.answer_has_grown(&cx.conns.table, ticket)) {
+        let is_advancing =
+            ticket.and_then(|ticket| self.outbound.queue_moved_at(ticket)).is_some_and(|at| cx.now < at + SLACK);
+        if is_advancing || ticket.is_some_and(|ticket| self.outbound.answer_has_grown(&cx.conns.table, ticket)) {
             cx.calls.set_forward_deadline(id, cx.now + SLACK);
             return Next::Wait;
         }

@@ -8,6 +8,7 @@ use crate::conn::rpc_client::REPLY_TOO_LARGE;
 use crate::forward::outbound::OutboundRequest;
 use crate::forward::retry::{RetryDecision, no_connection};
 use crate::server::context::{Next, ServerContext};
+use crate::server::io::Settings;
 use crate::server::usage::logged::RefusalKey;
 use crate::wire::class::{OUTCOME_UNKNOWN, SERVER_REVOKED, with_status};
 use crate::wire::rpc::request_head_bytes_max;
@@ -53,6 +54,14 @@ pub(super) fn request_too_large(cx: &ServerContext<'_>, request: &OutboundReques
             format_args!("the request is too large to forward: rpc.max_message is {limit} bytes"),
         ))
     })
+}
+
+/// Returns the error for a call or stream that would wait at a server where this process has no room for another.
+pub(super) fn too_many_waits(settings: &Settings) -> String {
+    let limit = settings.wait_conns_max * settings.conn.mux.max_streams;
+    let cause =
+        format_args!("too many watches, lock waiters and streams pass through this process: {limit} is the limit");
+    with_status(429, format_args!("{cause}; watch prefixes instead, or use more agents or relays"))
 }
 
 /// Fails a call whose reply was too large to receive. A write may have been applied.

@@ -35,7 +35,7 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
-use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket};
+use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket, WaitLimits};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
@@ -148,8 +148,9 @@ impl Forwarding {
     pub(super) fn new(settings: &Settings) -> Forwarding {
         let servers = Servers::new(&settings.region, &settings.regions);
         let refresh_at = (servers.names().len() > 1).then_some(Instant::ZERO);
+        let wait_limits = WaitLimits { conns: settings.wait_conns_max, streams: settings.conn.mux.max_streams };
         Forwarding {
-            outbound: Outbound::new(settings.pool_idle_timeout),
+            outbound: Outbound::new(settings.pool_idle_timeout, wait_limits),
             servers,
             searches: NodeSearches::default(),
             streams: PendingStreams::default(),
@@ -238,7 +239,7 @@ impl Forwarding {
             }
             OutboundResult::Opened(..) => self.expect_answer(cx.now),
             // A working server may be slow to answer, as when it waits for a leader or a node.
-            OutboundResult::TimedOut => {}
+            OutboundResult::TimedOut | OutboundResult::Full => {}
         }
     }
 

@@ -37,6 +37,7 @@ impl Forwarding {
     pub(in crate::server) fn check_servers(&mut self, cx: &mut ServerContext<'_>) {
         if self.check_at.take_if(|at| *at <= cx.now).is_some() {
             self.suspect_late_servers(cx);
+            self.outbound.compare_connections(cx.now, &mut cx.conns.table);
             self.enforce_deadlines(cx);
         }
         while let Some((to, deadline)) = self.servers.reachability.begin_probe(cx.now) {

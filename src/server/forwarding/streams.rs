@@ -35,7 +35,7 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
-use super::errors::{log_unknown_region, region_unreachable, revoked};
+use super::errors::{log_unknown_region, region_unreachable, revoked, too_many_waits};
 use super::node_search::SearchResult;
 use super::routing::may_have_new_token;
 use super::trust::{DENIED, NOT_A_MAP};
@@ -315,7 +315,8 @@ impl Forwarding {
         } else {
             now + OPEN_LIMIT
         };
-        let outgoing = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
+        let outgoing =
+            OutboundRequest { is_stream: true, waits: true, ..OutboundRequest::call(method.name, argument.into()) };
         let ticket = Some(self.call(cx, &to, Purpose::Stream(key), outgoing, None));
         let mut waiting = PendingStream { ticket, to, toward, since, next };
         waiting.limit_by_silence(&self.servers, cx.settings);
@@ -375,6 +376,23 @@ impl Forwarding {
                 StreamNext::Refuse(region_unreachable(cx, &region, &causes, error))
             }
         }
+    }
+
+    /// Refuses a streaming call for which there is no room at its server. One that is moving tries another server.
+    pub(in crate::server) fn on_no_room_for_stream(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        streams: &ServedStreams,
+        key: Key,
+        ticket: Ticket,
+    ) -> StreamNext {
+        let error = too_many_waits(cx.settings);
+        let is_current = self.streams.waiting.get(&key).is_some_and(|waiting| waiting.ticket == Some(ticket));
+        if !is_current || streams.is_moving(key) || streams.starting(key).is_none() {
+            return self.on_stream_unsent(cx, streams, key, ticket, &error);
+        }
+        self.stop_waiting(cx, key);
+        StreamNext::Refuse(error)
     }
 
     /// Returns the streaming calls that are due for a retry, or whose upstream stream did not open in time.

@@ -139,6 +139,8 @@ pub struct Settings {
     pub digest_entries: u64,
     /// Idle time after which a pooled connection to a server is closed.
     pub pool_idle_timeout: Duration,
+    /// Maximum number of further connections to each server, for the calls and streams that wait there.
+    pub wait_conns_max: usize,
     /// The memory that this process may use, in bytes.
     pub memory_bytes: usize,
     /// Limits for connections, frames and messages.
@@ -287,6 +289,7 @@ impl Settings {
             gives_open_snapshots: config.is_half,
             digest_entries: config.digest_entries,
             pool_idle_timeout: config.pool_idle_timeout,
+            wait_conns_max: 16,
             memory_bytes: if config.memory_bytes == 0 { usize::MAX } else { config.memory_bytes },
             conn: conn_limits(config),
             verify_tls_names: config.tls.checks_names(),

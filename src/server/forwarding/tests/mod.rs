@@ -8,6 +8,7 @@ mod hold;
 mod keys;
 mod leaks;
 mod loss;
+mod many_waits;
 mod merged_writes;
 mod new_tokens;
 mod own_sessions;

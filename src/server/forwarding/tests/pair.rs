@@ -48,17 +48,26 @@ impl Pair {
     }
 
     pub(super) fn with_leader(via: Via, leader: Rig) -> Pair {
+        Pair::with_settings(via, leader, of_cluster())
+    }
+
+    /// Like [`Pair::with_leader`], with the settings of the process in front.
+    pub(super) fn with_settings(via: Via, leader: Rig, of_front: Settings) -> Pair {
         let front = match via {
             Via::Leader => None,
             Via::Follower => {
-                let mut rig = rig_with(Settings { server_id: FOLLOWER_ID.to_owned(), ..of_cluster() });
+                let mut rig = rig_with(Settings { server_id: FOLLOWER_ID.to_owned(), ..of_front });
                 follow(&mut rig, Some(2));
                 Some(rig)
             }
             Via::Relay => {
                 let (servers, transfer_timeout) = (vec![SECOND.to_owned()], Duration::from_secs(15));
                 let relay = Some(Relay { servers, migrates: true, transfer_timeout, ..Relay::default() });
-                let mut rig = Rig::with(Settings { relay, ..settings() }, State::new(), Default::default());
+                let mut rig = Rig::with(
+                    Settings { relay, cluster: settings().cluster, ..of_front },
+                    State::new(),
+                    Default::default(),
+                );
                 rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO), Notice::Leadership(Leadership::default())]));
                 Some(rig)
             }
@@ -108,6 +117,11 @@ impl Pair {
             self.leader.feed(Input::Failed { conn: far, error: "reset".to_owned() });
             self.entry().feed(Input::Failed { conn: near, error: "reset".to_owned() });
         }
+    }
+
+    /// Drops all further packets of one of the front's connections.
+    pub(super) fn mute(&mut self, conn: ConnId) {
+        self.links.retain(|(near, _)| *near != conn);
     }
 
     /// Gives a follower the leader's state.

@@ -1,4 +1,5 @@
-//! The faults that put the rules of time to the test: silences that outlast every bound, and stops while clients wait.
+//! The faults that put the rules of time to the test: silences that outlast every bound, stops while clients wait, and a
+//! lack of streams.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use super::world::World;
 
 /// Duration of a silence.
 const LASTS: Duration = Duration::from_secs(25);
+/// A limit of streams that suffices for each client, but not for the clients of a relay together.
+const FEW_STREAMS: usize = 10;
 /// The machine whose agent has clients of its own.
 pub(super) const CLIENTS_MACHINE: usize = 1;
 
@@ -37,6 +40,18 @@ impl Options {
     pub fn on_a_bad_day(self, scenario: Scenario) -> Options {
         let nemeses = if scenario == Scenario::Stops { self.nemeses } else { self.nemeses / 4 };
         Options { drill: Some(scenario), nemeses, lockers: 3, ..self }
+    }
+
+    /// Gives a quarter of the seeds a small limit of streams.
+    #[must_use]
+    pub fn sometimes_with_few_streams(self) -> Options {
+        if Rng::from_seed(self.seed ^ 0x7374_7265_616d_7300).chance(1, 4) { self.with_few_streams() } else { self }
+    }
+
+    /// Returns these options with more blocking queries than a connection has streams.
+    #[must_use]
+    pub fn with_few_streams(self) -> Options {
+        Options { max_streams: FEW_STREAMS, keepers: 5, others: 4, ..self }
     }
 
     /// Returns these options with a mutant of the rules of time, and with the scenario that exposes it.

@@ -106,6 +106,8 @@ pub struct Options {
     pub has_logins: bool,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
+    /// Streams that a yamux session may have open.
+    pub max_streams: usize,
     /// Percentage of jobs that find the handler queue full.
     pub pool_full: u64,
     /// Batches of proposals that may wait for the consensus thread.
@@ -140,6 +142,7 @@ impl Options {
             lockers: pick(&mut rng, &[0, 2, 3, 4]) as usize,
             keepers: pick(&mut rng, &[0, 1, 1]) as usize,
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
+            max_streams: MuxLimits::default().max_streams,
             uplinks: Vec::new(),
             consul_clients: 0,
             key_writers: 0,
@@ -413,7 +416,7 @@ impl Options {
 
     /// Returns the yamux limits of both clients and servers.
     pub fn mux(&self) -> MuxLimits {
-        MuxLimits { window_bytes: self.window_bytes, ..MuxLimits::default() }
+        MuxLimits { window_bytes: self.window_bytes, max_streams: self.max_streams, ..MuxLimits::default() }
     }
 
     /// Returns the limits of a replica.
@@ -485,9 +488,11 @@ impl Options {
                 max_message_bytes: self.max_message_bytes(),
                 max_partial_bytes: self.max_message_bytes(),
                 max_unsent_bytes: 1024 * 1024,
+                idle_streams: base.conn.idle_streams.min(self.max_streams / 4),
                 mux: self.mux(),
                 ..base.conn
             },
+            wait_conns_max: if self.fault == Some(Mutant::QueueBehindWaits) { 0 } else { base.wait_conns_max },
             min_free_bytes: self.floor_bytes(),
             memory_bytes: self.memory_bytes(host).unwrap_or(base.memory_bytes),
             variables_max_bytes: if has_large_values { 1024 * 1024 } else { base.variables_max_bytes },

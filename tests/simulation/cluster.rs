@@ -9,7 +9,13 @@ use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const CLUSTER: Worlds = Worlds {
     seeds: 40,
-    of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links().sometimes_on_a_bad_day(),
+    of: |seed| {
+        Options::cluster(seed)
+            .sometimes_on_small_disks()
+            .sometimes_on_slow_links()
+            .sometimes_on_a_bad_day()
+            .sometimes_with_few_streams()
+    },
     with_mutant: Options::with_mutant,
 };
 

@@ -7,7 +7,7 @@ use crate::rig::{Worlds, run, run_briefly, seeds, try_all, try_few_seeds};
 
 const RELAYED: Worlds = Worlds {
     seeds: 40,
-    of: |seed| Options::relayed(seed).sometimes_on_a_bad_day(),
+    of: |seed| Options::relayed(seed).sometimes_on_a_bad_day().sometimes_with_few_streams(),
     with_mutant: Options::with_mutant_behind_a_relay,
 };
 
@@ -111,4 +111,25 @@ fn a_late_copy_of_a_heartbeat_counts_as_the_first_at_a_new_leader() {
 fn calls_streams_and_stops_that_take_too_long_are_caught() {
     Worlds { with_mutant: |seed, mutant| Options::relayed(seed).with_mutant_on_a_bad_day(mutant), ..RELAYED }
         .catch_delays("relay");
+}
+
+/// Returns a world without faults whose relay has more blocking queries than one connection has streams.
+fn crowded(seed: u64, fault: Option<Mutant>) -> Options {
+    Options { fault, nemeses: 0, drill: None, bad_wires: 0, ..Options::relayed(seed).with_few_streams() }
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn more_queries_than_streams_delay_nothing() {
+    try_all(seeds(4), |seed| crowded(seed, None), run_briefly, |report| assert!(report.answered > 0));
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn calls_and_queries_that_queue_behind_others_are_caught() {
+    Worlds { with_mutant: |seed, mutant| crowded(seed, Some(mutant)), ..RELAYED }.catch_with(
+        Mutant::QueueBehindWaits,
+        40,
+        &[&["a call has not ended", "without any fault"], &["slept past a write"]],
+    );
 }

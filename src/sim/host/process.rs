@@ -107,7 +107,7 @@ impl Process {
         if seed.is_multiple_of(2) {
             recovered.apply_committed()?;
         }
-        cx.faults_done += u64::from(cx.options.fault == Some(Mutant::LongHold));
+        cx.faults_done += u64::from(matches!(cx.options.fault, Some(Mutant::LongHold | Mutant::QueueBehindWaits)));
         let (now, shown, wall) = (cx.now, cx.clock(host), cx.wall(host));
         // Mutant: backdate the replica's start, so that it does not wait before voting.
         let since = if cx.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };

@@ -211,6 +211,8 @@ pub enum Mutant {
     KvSilentGuard,
     /// A process holds a call for four times the hold timeout.
     LongHold,
+    /// A process forwards all calls on one connection, where they queue for the streams that blocking queries hold.
+    QueueBehindWaits,
     /// While any fault lasts, a process sends its clients no events, and keeps their streams open.
     WithholdEvents,
     /// A stopping process hands back no call, and ends after the drain timeout.

@@ -43,15 +43,16 @@ pub(super) struct Queue {
 }
 
 impl WaitLimits {
+    /// Returns the number of busy streams from which a shared connection takes no more of these requests.
+    fn shared(self) -> usize {
+        self.streams.div_ceil(SHARED_FRACTION)
+    }
+
     /// Returns the number of further requests that a connection can carry.
     fn room(self, conn: &Conn, is_for_waits: bool) -> usize {
         let Some(counts) = conn.stream_counts() else { return 0 };
         let unopened = self.streams.saturating_sub(counts.open);
-        if is_for_waits {
-            unopened
-        } else {
-            unopened.min(self.streams.div_ceil(SHARED_FRACTION).saturating_sub(counts.busy))
-        }
+        if is_for_waits { unopened } else { unopened.min(self.shared().saturating_sub(counts.busy)) }
     }
 }
 
@@ -80,6 +81,12 @@ impl<P: Clone> Outbound<P> {
     /// Returns the time at which the queue that a request is in has last moved.
     pub(crate) fn queue_moved_at(&self, ticket: Ticket) -> Option<Instant> {
         self.queues.get(&self.calls.get(&ticket)?.to).filter(|queue| queue.tickets.contains(&ticket))?.moved_at
+    }
+
+    /// Whether more requests wait at a server than share its first connection.
+    pub(crate) fn has_many_waits(&self, to: &str) -> bool {
+        let queued = self.queues.get(to).map_or(0, |queue| queue.tickets.len());
+        queued > self.wait_limits.shared() || !self.pool.sessions_for(to, true).is_empty()
     }
 
     /// Fills the connections from a queue that was taken out of the table, and puts the rest back.

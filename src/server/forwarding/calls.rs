@@ -386,6 +386,7 @@ impl Forwarding {
     /// Calls that are unsent or safe to repeat move at once. Any other write gets a short time for the old server to
     /// answer.
     pub(in crate::server) fn reroute_forward(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        self.end_detour(cx, id);
         // A deposed leader that still runs resolves its writes within an election; a stopped one never answers.
         let timeout = (cx.settings.election_timeout * 2).max(MIN_DEPOSED_WAIT).min(cx.settings.hold_timeout);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };

@@ -12,7 +12,7 @@ use crate::base::timers::Timers;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::server::context::{Next, ServerContext};
 use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
-use crate::server::tables::calls::Destination;
+use crate::server::tables::calls::{Destination, Step};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::class::NO_LEADER;
 use crate::wire::methods::{self};
@@ -27,6 +27,8 @@ pub(super) struct QueryMoves {
     deadlines: Timers<CallId>,
     /// The servers that have been sent moving queries and have not answered since.
     unconfirmed: BTreeMap<Arc<str>, Unconfirmed>,
+    /// The queries that are to leave a follower for the leader. They do so a few in each step.
+    detours: BTreeSet<CallId>,
 }
 
 #[derive(Debug)]
@@ -47,7 +49,8 @@ struct Unconfirmed {
 impl QueryMoves {
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.unconfirmed.values().map(|server| server.deadline).chain(self.deadlines.next()).min()
+        let at_once = (!self.detours.is_empty()).then_some(Instant::ZERO);
+        self.unconfirmed.values().map(|server| server.deadline).chain(self.deadlines.next()).chain(at_once).min()
     }
 
     /// Whether a query is moving, and must therefore reach a server itself.
@@ -147,8 +150,35 @@ impl Forwarding {
         }
     }
 
-    /// Returns the next step of a query whose move or attempt has run out of time, if there is one.
+    /// Whether a call is one of very many queries that a follower passes on, although this relay reaches the leader. An
+    /// election leaves them there, and the follower may have less room for them.
+    fn is_on_detour(&self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+        let (Some(leader), Some(active)) = (self.servers.leader(), cx.calls.active(id)) else { return false };
+        let Step::Forwarded(call) = active.step() else { return false };
+        matches!(call.destination, Destination::Any { .. })
+            && call.to != *leader
+            && active.fields.min_query_index > 0
+            && active.needs_own_leader(cx.settings)
+            && cx.settings.migrates()
+            && !(self.fronts_nomad() || self.servers.leader_has_failed())
+            && self.outbound.has_many_waits(&call.to)
+    }
+
+    /// Has a query move to the leader soon, if it is on a detour.
+    pub(super) fn end_detour(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
+        if self.is_on_detour(cx, id) {
+            self.queries.detours.insert(id);
+        }
+    }
+
+    /// Returns the next step of a query that ends its detour, or whose move or attempt has run out of time.
     pub(in crate::server) fn pop_due_query(&mut self, cx: &mut ServerContext<'_>) -> Option<(CallId, Next)> {
+        while let Some(id) = self.queries.detours.pop_first() {
+            if self.is_on_detour(cx, id) {
+                cx.calls.active(id)?.retries.start_anew();
+                return Some((id, self.recall_query(cx, id)));
+            }
+        }
         if let Some((_, id)) = self.queries.deadlines.pop_due(cx.now) {
             self.cancel_forward(cx, id);
             if self.queries.by_call.get(&id).is_some_and(|moving| !moving.is_voluntary) {

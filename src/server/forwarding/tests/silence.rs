@@ -26,7 +26,8 @@ struct Cluster {
 impl Cluster {
     fn new(is_nomad: bool) -> Cluster {
         let servers = SERVERS.map(str::to_owned).to_vec();
-        let relay = Some(Relay { servers, migrates: true, ..Relay::default() });
+        let relay =
+            Some(Relay { servers, migrates: true, transfer_timeout: Duration::from_secs(15), ..Relay::default() });
         let mut rig = Rig::with(Settings { relay, ..settings() }, State::new(), Default::default());
         rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO), Notice::Leadership(Leadership::default())]));
         for address in SERVERS {
@@ -181,4 +182,25 @@ fn an_idle_relay_makes_few_calls_and_shows_nomads_leader_and_dead_servers() {
     (cluster.frozen, cluster.leader) = (vec![SECOND], THIRD);
     cluster.run(Duration::from_secs(18));
     assert_eq!(cluster.shown(), (vec![SECOND.to_owned()], vec![THIRD.to_owned()]));
+}
+
+#[test]
+fn many_queries_leave_the_follower_that_took_them_during_an_election() {
+    let mut cluster = Cluster::new(false);
+    cluster.rig.server.forwarding.servers.note_failure(cluster.rig.now, SECOND);
+    let query = QueryOptions { min_query_index: 5, ..query_options() };
+    for _ in 0..200 {
+        cluster.rig.call("Node.GetNode", &NodeSpecificRequest { query: query.clone(), ..Default::default() });
+    }
+    let follower = cluster.called();
+    let leader = Cluster::other_than(&[SECOND, follower]);
+    connect(&mut cluster.rig, follower);
+    let row = |address: &str| ServerRow { address: address.to_owned(), alive: true, ..Default::default() };
+    let servers = SERVERS.map(row).to_vec();
+    let table = ServersResponse { mark: 2, term: 2, leader: leader.to_owned(), servers, ..Default::default() };
+    let calls = cluster.rig.server.forwarding.outbound.under_way();
+    let (conn, stream) = calls.filter(|(it, ..)| matches!(it, Purpose::Table(_))).find_map(|(.., at)| at).unwrap();
+    answer_on(&mut cluster.rig, conn, stream, Ok(table.to_bytes().into()));
+    cluster.rig.wait_in_steps(10, Duration::from_millis(1));
+    assert_eq!(cluster.rig.server.forwarding.forwarded_to(|to| to == leader).len(), 200);
 }

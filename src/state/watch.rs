@@ -22,7 +22,7 @@ pub(crate) const PREFIX_BYTES_MAX: usize = 253;
 pub struct Touched {
     /// Keys of the changed objects and tables.
     pub keys: SmallVec<WatchKey, 2>,
-    /// The [`WatchKey::machine`] of each node that has changed or has another liveness.
+    /// Further keys, which only wake queries. Unlike `keys`, no command depends on them, so a released one may gain more.
     pub names: Vec<WatchKey>,
     /// Namespace and path of each changed variable. Each also affects all prefixes of its path.
     pub vars: SmallVec<(Arc<str>, Arc<str>), 1>,
@@ -61,6 +61,26 @@ impl WatchKey {
     /// Returns the key of the nodes table.
     pub fn nodes() -> WatchKey {
         WatchKey::of(2, "")
+    }
+
+    /// Returns the key of the nodes that share a name with another.
+    pub(crate) fn namesakes() -> WatchKey {
+        WatchKey::of(42, "")
+    }
+
+    /// Returns the key of the nodes and the instances that are troubled.
+    pub(crate) fn trouble() -> WatchKey {
+        WatchKey::of(43, "")
+    }
+
+    /// Returns the key of the nodes that have an instance of a service in any letter case, or of any for an empty name.
+    pub(crate) fn nodes_of_service(namespace: &str, service: &str) -> WatchKey {
+        WatchKey::of_parts(44, namespace, &service.to_ascii_lowercase()).with_length(0)
+    }
+
+    /// Returns the key of the nodes that the index of metadata has under this hash.
+    pub(super) fn nodes_with_meta(hash: u64) -> WatchKey {
+        WatchKey(fnv::extend(WatchKey::of(45, "").0, &hash.to_be_bytes())).with_length(0)
     }
 
     /// Returns the key of one node's allocations.

@@ -111,12 +111,56 @@ fn narrow_queries() -> Vec<CatalogRequest> {
     ]
 }
 
+fn queries_of_services() -> Vec<CatalogRequest> {
+    let mut filtered = ask(view::SERVICES, "");
+    filtered.query.filter = "NodeMeta.rack == r1".into();
+    vec![
+        ask(view::SERVICES, ""),
+        ask(view::SERVICE, "db"),
+        ask(view::SERVICE, "consul"),
+        ask(view::SERVICE_HEALTH, "web"),
+        CatalogRequest { passing: true, ..ask(view::SERVICE_HEALTH, "web") },
+        in_rack(view::SERVICE_HEALTH, "web"),
+        filtered,
+    ]
+}
+
+#[test]
+fn a_node_runs_only_the_queries_that_may_show_it() {
+    let (mut state, ctx) = (State::new(), World::new().ctx);
+    for nth in 1..=20 {
+        let id = nth.to_string();
+        apply(&mut state, register(&id, if nth < 3 { "a" } else { id.as_str() }, "r1"));
+        let status = if nth == 1 { CheckStatus::Critical } else { CheckStatus::Passing };
+        let command = publish(&state, &id, ("web", "x"), status);
+        apply(&mut state, command);
+    }
+    // Any node is among all nodes, and may match a filter of theirs.
+    let narrow = narrow_queries().into_iter().filter(|it| it.query.filter.is_empty()).chain(queries_of_services());
+    let parks = Vec::from_iter(narrow.map(|request| {
+        let park = run(&after(state.api_index().0, &request), &state, &ctx).unwrap_err().unwrap();
+        (request, park)
+    }));
+    for command in [
+        register("x", "new", "r2"),
+        register("x", "renamed", "r3"),
+        Command::NodeUpdateEligibility { node_id: "x".into(), eligibility: "ineligible".into() },
+        Command::NodeDeregister { node_ids: vec!["x".into()] },
+    ] {
+        let Touched { keys, names, .. } = apply(&mut state, command.clone());
+        for (request, park) in &parks {
+            let is_run = park.keys.iter().any(|key| keys.contains(key) || names.contains(key));
+            assert!(!is_run, "{} {:?} after {command:?}", request.view, request.name);
+        }
+    }
+}
+
 #[test]
 fn watchers_lose_no_change_and_selections_have_all_their_rows() {
     for seed in 0..8 {
         let (mut rng, mut state, ctx) = (Rng::from_seed(seed), State::new(), World::new().ctx);
         let queries = narrow_queries().into_iter().chain([ask(view::NODE_HEALTH, "golden"), ask(view::NODE, "b")]);
-        let mut watchers = Watchers::new(ctx.clone(), queries.collect());
+        let mut watchers = Watchers::new(ctx.clone(), queries.chain(queries_of_services()).collect());
         for _ in 0..150 {
             let command = random_command(&mut rng, &state);
             let touched = apply(&mut state, command.clone());

@@ -12,6 +12,7 @@ use crate::state::{Applied, State};
 use crate::wire::entry::Command;
 
 use super::Node;
+use super::meta::meta_keys;
 
 impl State {
     fn troubled_sets(&self) -> [&imbl::OrdSet<Arc<str>>; 3] {
@@ -33,15 +34,46 @@ impl State {
         if self.node_troubles() != troubles {
             self.services.troubled_index = at;
         }
-        for event in &to.events {
-            if let Payload::Node(node) = &event.payload {
-                to.touched.names.push(WatchKey::machine(&node.name));
-            }
+        let overwritten = std::mem::take(&mut self.nodes.overwritten);
+        let written_or_removed = to.events.iter().filter_map(|event| match &event.payload {
+            Payload::Node(node) => Some(node),
+            _ => None,
+        });
+        let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
+        for node in written_or_removed.chain(&overwritten) {
+            names.insert(Arc::clone(&node.name));
+            keys.extend(meta_keys(node));
         }
         for update in command.liveness_updates().unwrap_or_default() {
             if let Some(name) = self.node(&update.node_id).map(|node| Arc::clone(&node.name)) {
                 self.nodes.names.note_change(at, &name);
-                to.touched.names.push(WatchKey::machine(&name));
+                names.insert(name);
+            }
+        }
+        for name in &names {
+            self.add_keys_of_name(at, name, &mut keys);
+        }
+        if self.nodes.names.shared_until == at {
+            keys.extend([WatchKey::namesakes(), WatchKey::trouble()]);
+        }
+        if self.services.troubled_index == at {
+            keys.insert(WatchKey::trouble());
+        }
+        to.touched.names.extend(keys);
+    }
+
+    /// Adds the keys of all that shows the nodes with this name, since a change of one may hide or reveal the others.
+    fn add_keys_of_name(&self, at: Index, name: &str, keys: &mut BTreeSet<WatchKey>) {
+        keys.insert(WatchKey::machine(name));
+        for (nth, node) in self.nodes_named(name).enumerate() {
+            keys.extend((nth > 0).then(WatchKey::namesakes));
+            keys.extend(self.troubled_sets().iter().any(|set| set.contains(&*node.id)).then(WatchKey::trouble));
+            keys.extend(meta_keys(node));
+            // No namesake hides an instance that gets traffic.
+            for instance in self.instances_on(&node.id).filter(|it| node.modify_index == at.0 || !it.may_be_returned())
+            {
+                let name = &instance.spec.name;
+                keys.extend([&*name.service, ""].map(|service| WatchKey::nodes_of_service(&name.namespace, service)));
             }
         }
     }

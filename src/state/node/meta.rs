@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
+use crate::state::watch::WatchKey;
 use crate::state::{State, fnv};
 
 use super::Node;
@@ -23,6 +24,18 @@ fn hash_of((key, value): (&str, &str)) -> u64 {
 fn entries_of(node: &Node) -> impl Iterator<Item = (u64, Arc<str>)> {
     let hashes: Vec<u64> = node.pairs("Meta").take(PAIRS_MAX + 1).map(hash_of).collect();
     if hashes.len() > PAIRS_MAX { vec![ANY_PAIR] } else { hashes }.into_iter().map(|hash| (hash, Arc::clone(&node.id)))
+}
+
+/// Returns the keys that a change of this node touches for the queries that select by metadata.
+pub(super) fn meta_keys(node: &Node) -> impl Iterator<Item = WatchKey> {
+    entries_of(node).map(|(hash, _)| WatchKey::nodes_with_meta(hash))
+}
+
+impl WatchKey {
+    /// Returns the keys of the nodes that have this pair of metadata, or had it before their change.
+    pub(crate) fn nodes_with_pair(key: &str, value: &str) -> [WatchKey; 2] {
+        [hash_of((key, value)), ANY_PAIR].map(WatchKey::nodes_with_meta)
+    }
 }
 
 /// The hash of each pair with the ID of its node.

@@ -80,12 +80,14 @@ pub(in crate::state) struct Nodes {
     pub(super) names: Names,
     /// The index at which a node without an agent was last written.
     pub(super) agentless_index: Index,
+    /// The rows that the entry which is being applied has overwritten. `note_machines` takes them.
+    pub(super) overwritten: Vec<Arc<Node>>,
 }
 
 impl Default for Nodes {
     fn default() -> Nodes {
-        let (secrets, deleted, unready, by_meta, names, agentless_index) = Default::default();
-        Nodes { table: Table::weighed(), secrets, deleted, unready, by_meta, names, agentless_index }
+        let (secrets, deleted, unready, by_meta, names, agentless_index, overwritten) = Default::default();
+        Nodes { table: Table::weighed(), secrets, deleted, unready, by_meta, names, agentless_index, overwritten }
     }
 }
 
@@ -368,6 +370,7 @@ impl Nodes {
     /// Adds or replaces a row, and keeps the indexes up to date.
     fn store(&mut self, index: Index, node: Arc<Node>) {
         let old = self.table.row(&node.id);
+        self.overwritten.extend(old.cloned());
         self.by_meta.replace(old.map(Arc::as_ref), Some(&node));
         if old.is_none_or(|old| old.name != node.name) {
             old.into_iter().for_each(|old| self.names.remove(index, old));

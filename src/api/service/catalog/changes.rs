@@ -14,8 +14,6 @@ use crate::wire::body::query::QueryMeta;
 use super::Catalog;
 use super::machines::Machine;
 
-/// Most instances whose nodes a query watches one by one. With more, any node's change makes it look at its own.
-const WATCHED_NODES_MAX: usize = 16;
 /// Most nodes with shared names that a query examines. With more, any change ends its wait.
 const NAMESAKES_MAX: usize = 128;
 
@@ -30,6 +28,8 @@ pub(super) struct Watched {
 enum Nodes {
     None,
     OfInstances,
+    /// Those too, and the servers with the nodes that have their names.
+    OfInstancesAndServers,
     /// The nodes that share a name, since one of them may hide the instances of another.
     Namesakes,
     /// The nodes and the servers that have the query's name or ID.
@@ -47,7 +47,7 @@ impl Catalog<'_> {
         let has_meta = !self.args.node_meta.is_empty();
         let (scopes, nodes) = match self.view {
             view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::Namesakes),
-            view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::All),
+            view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::OfInstancesAndServers),
             view::CHECKS if self.shows_only_trouble() => (Vec::new(), Nodes::Troubled),
             view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS => (Vec::new(), Nodes::All),
             view::NODE | view::NODE_SERVICES | view::NODE_HEALTH => {
@@ -58,7 +58,7 @@ impl Catalog<'_> {
                 let mut scopes = vec![own, Scope::capitalized(namespace, name)];
                 scopes.extend(self.named_servers().into_iter().filter_map(of_node));
                 let nodes = match self.view {
-                    _ if self.names_servers() => Nodes::All,
+                    _ if self.names_servers() => Nodes::OfInstancesAndServers,
                     view::ENDPOINTS if !has_meta => Nodes::None,
                     _ => Nodes::OfInstances,
                 };
@@ -138,7 +138,7 @@ impl Catalog<'_> {
                         || failed.any(|server| state.has_machine_changed(&server.name, seen))
                         || (!self.args.node_meta.is_empty() && state.nodes_index() > seen)
                 }
-                Nodes::All => {
+                Nodes::OfInstancesAndServers | Nodes::All => {
                     state.nodes_index().max(state.servers_index()) > seen
                         || state.has_namesake_come_or_gone(seen)
                         || (self.view == view::CHECKS && state.services_index().max(state.liveness_index()) > seen)
@@ -192,33 +192,44 @@ impl Catalog<'_> {
         state.has_namesake_come_or_gone(seen) || namesakes.any(|(nth, node)| nth >= NAMESAKES_MAX || has_changed(node))
     }
 
+    /// Returns the keys of the servers and of the nodes with their names. The state may know a new server first.
+    fn keys_of_servers(&self) -> Vec<WatchKey> {
+        let known = self.ctx.servers.iter().map(|it| &*it.name);
+        let names = known.chain(self.state.servers().map(|it| &*it.name));
+        names.map(WatchKey::machine).chain([WatchKey::servers()]).collect()
+    }
+
+    /// Returns the keys of all that can change the answer. They may be narrower than [`Catalog::has_changed`].
     pub(super) fn keys(&self, watched: &Watched) -> Vec<WatchKey> {
         let mut keys: Vec<_> = match self.view {
             view::SERVICES => vec![Scope::all(self.namespace, "").watch_key()],
             _ => watched.scopes.iter().map(Scope::watch_key).collect(),
         };
-        let watches_names = watched.nodes == Nodes::Namesakes || self.may_hide_instances();
-        let has_namesakes = watched.nodes == Nodes::Namesakes && self.state.has_namesakes();
-        keys.extend(watches_names.then(WatchKey::nodes));
-        keys.extend((self.view == view::CHECKS || has_namesakes).then(WatchKey::agents));
-        let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();
+        // A selected node has all pairs, so one is enough to watch. DNS does not select nodes so.
+        let pair = self.args.node_meta.first_key_value().filter(|_| self.view != view::NODE_ENDPOINTS);
+        let by_meta = pair.map(|(key, value)| WatchKey::nodes_with_pair(key, value));
         match watched.nodes {
-            Nodes::None | Nodes::Namesakes => {}
-            Nodes::OfInstances if count() > WATCHED_NODES_MAX => keys.push(WatchKey::nodes()),
-            Nodes::OfInstances => keys.extend(self.tagged_instances().map(|it| WatchKey::node(&it.node.id))),
+            Nodes::None => {}
+            Nodes::OfInstances => keys.push(WatchKey::nodes_of_service(self.namespace, &self.args.name)),
+            Nodes::OfInstancesAndServers => {
+                let service = if self.view == view::SERVICES { "" } else { self.args.name.as_str() };
+                keys.push(WatchKey::nodes_of_service(self.namespace, service));
+                keys.extend(self.keys_of_servers());
+            }
+            Nodes::Namesakes => keys.push(WatchKey::namesakes()),
             Nodes::Named => {
                 keys.extend([WatchKey::node(&self.args.name), WatchKey::servers()]);
-                for name in self.machine_names() {
-                    // A node that is renamed touches only the key of its ID and that of its new name.
-                    let mut ids = self.state.nodes_named(name).map(|node| WatchKey::node(&node.id));
-                    keys.extend(
-                        [Some(WatchKey::machine(name)), ids.next(), ids.next().map(|_| WatchKey::nodes())]
-                            .iter()
-                            .flatten(),
-                    );
-                }
+                keys.extend(self.machine_names().map(WatchKey::machine));
             }
-            Nodes::Troubled | Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
+            Nodes::Troubled => {
+                keys.push(WatchKey::trouble());
+                keys.extend(by_meta.into_iter().flatten().chain(self.keys_of_servers()));
+            }
+            Nodes::All => {
+                keys.push(WatchKey::servers());
+                keys.extend(by_meta.unwrap_or([WatchKey::nodes(); 2]));
+                keys.extend((self.view == view::CHECKS).then(WatchKey::agents));
+            }
         }
         keys.sort_unstable();
         keys.dedup();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ring::digest;
 
 use crate::base::id::Index;
+use crate::state::State;
 use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::VERSION;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
@@ -18,7 +19,8 @@ use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::methods::{RpcMethod, Unary};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
-use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult, Shown};
+use super::auth::access::permission_keys;
+use super::outcome::{Effect, Outcome, Park, Redacted, Reply, ReplyResult, Shown};
 use super::{Ctx, Request};
 
 /// The error for a caller that lacks a permission.
@@ -84,6 +86,17 @@ pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
         Err(HandlerError::Text(kind, text)) => Reply::error(kind, text),
         Err(HandlerError::Arguments(error)) => Reply::of(ReplyResult::BadArguments(error.to_string())),
     })
+}
+
+/// Like [`into_outcome`], for the result of a method. A query that waits also watches its caller's permissions.
+pub(super) fn into_outcome_of_call(answer: HandlerResult, state: &State, ctx: &Ctx) -> Outcome {
+    let mut outcome = into_outcome(answer);
+    if let Outcome::Park(park) = &mut outcome
+        && let Some(Redacted(auth_token)) = park.auth_token.take()
+    {
+        park.keys.extend(permission_keys(&auth_token, state, ctx));
+    }
+    outcome
 }
 
 /// A request to the method `M`. The declaration of that method gives the types of the arguments and of the reply.
@@ -227,7 +240,8 @@ pub(super) fn blocking_on_selection(
     }
     let park = |shown| {
         let max_query_time = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
-        Ok(Outcome::Park(Park { keys: keys(), max_query_time, shown, effects: Vec::new() }))
+        let auth_token = ctx.server.acl_enabled.then(|| Redacted(query.auth_token.clone()));
+        Ok(Outcome::Park(Park { keys: keys(), max_query_time, shown, auth_token, effects: Vec::new() }))
     };
     let shown = ctx.shown.filter(|shown| !request.last_run && *shown != Shown::WANTED);
     let known = shown.map_or(seen, |shown| shown.index);

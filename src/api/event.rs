@@ -40,6 +40,7 @@ pub(super) fn stream(request: &Call<'_, EventStream>, state: &State, ctx: &Ctx) 
         namespace: if args.query.namespace.is_empty() { "default".to_owned() } else { args.query.namespace },
         index: if means_from_now(args.index) { -1 } else { args.index },
         auth_token: args.query.auth_token,
+        permission_keys: Vec::new(),
         variables: None,
     };
     let found = identify(&filter.auth_token, state, ctx).ok().and_then(|access| authorize(&filter, &access));

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
-use super::answer::{Call, into_outcome};
+use super::answer::{Call, into_outcome_of_call};
 use super::audit::Field::{AllNames, KeyOps, MapKeys, Name, Objects, Secret, Var, VarOps};
 use super::audit::Recorded::{Afterwards, Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION, TREE};
@@ -219,7 +219,9 @@ macro_rules! methods {
             access: declared::METHODS[Position::$method as usize].access,
             weight: $weight,
             heartbeat: Row { $($flag: flag!($($value)?),)* ..FOREIGN }.heartbeat,
-            run: |request, state, ctx| into_outcome($run(&Call::<declared::$method>::of(request), state, ctx)),
+            run: |request, state, ctx| {
+                into_outcome_of_call($run(&Call::<declared::$method>::of(request), state, ctx), state, ctx)
+            },
         },)*];
 
         /// The rows of [`METHODS`], in the same order.

@@ -203,6 +203,8 @@ pub struct Park {
     pub effects: Vec<Effect>,
     /// The answer that the caller has, for a query that shows only a selection of what it watches.
     pub shown: Option<Shown>,
+    /// The token whose permissions the wait depends on. The table of methods replaces it with the keys of those.
+    pub auth_token: Option<Redacted>,
 }
 
 /// The contents of a blocking query's answer at an index.

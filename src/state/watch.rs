@@ -109,7 +109,7 @@ impl WatchKey {
         usize::from(self.0 as u8).checked_sub(1)
     }
 
-    /// Returns the one key of all tokens, policies and roles, which seldom change.
+    /// Returns the key of all tokens, policies and roles, for the queries that show them.
     pub fn acl() -> WatchKey {
         WatchKey::of(7, "")
     }
@@ -117,6 +117,21 @@ impl WatchKey {
     /// Returns the key of the tokens that logins create, which [`WatchKey::acl`] leaves out.
     pub(crate) fn logins() -> WatchKey {
         WatchKey::of(7, "logins")
+    }
+
+    /// Returns the key of the token with this accessor, whether it is holdfast's or Consul's.
+    pub(crate) fn token(accessor_id: &str) -> WatchKey {
+        WatchKey::of(46, accessor_id)
+    }
+
+    /// Returns the key of a policy by that which links to it: the name of holdfast's, or the ID of Consul's.
+    pub(crate) fn policy(link: &str) -> WatchKey {
+        WatchKey::of(47, link)
+    }
+
+    /// Returns the key of the role with this ID, whether it is holdfast's or Consul's.
+    pub(crate) fn role(id: &str) -> WatchKey {
+        WatchKey::of(48, id)
     }
 
     /// Returns the key of the namespaces table.

@@ -15,6 +15,7 @@ use crate::state::acl::consul::ConsulAcl;
 use crate::state::acl::consul_tables::TokenRow;
 use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
+use crate::state::watch::WatchKey;
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 use crate::wire::patch::has_field;
@@ -32,6 +33,9 @@ pub(in crate::api) const ANONYMOUS: &str = "anonymous";
 
 /// The start of every signed identity: that of a JSON object in base64.
 const SIGNED_START: &str = "eyJ";
+
+/// Most policies and roles of a caller that are watched one by one. With more, any change of ACLs concerns it.
+const WATCHED_LINKS_MAX: usize = 64;
 
 /// The identity of a caller.
 #[derive(Clone)]
@@ -290,6 +294,27 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
         }
     };
     Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
+}
+
+/// Returns the keys of all that decides the permissions of a caller: its token with its roles and policies, whether or not
+/// they exist, or else its node.
+pub(crate) fn permission_keys(auth_token: &str, state: &State, ctx: &Ctx) -> Vec<WatchKey> {
+    let Ok(access) = identify_for_consul(auth_token, state, ctx) else { return vec![WatchKey::acl()] };
+    let (accessor_id, roles) = match &access.identity {
+        Identity::AclsOff => return Vec::new(),
+        Identity::Node(id) => return vec![WatchKey::node(id)],
+        Identity::Anonymous => (ANONYMOUS_ACCESSOR, None),
+        Identity::Token(token) => (token.body.accessor_id.as_str(), token.body.roles.as_deref()),
+    };
+    let of_consul = access.identity.consul_token(state).map(|token| state.consul_acl().keys_of_links(token));
+    let mut keys = of_consul.unwrap_or_default();
+    keys.extend(access.policy_names(state).into_iter().map(WatchKey::policy));
+    keys.extend(roles.into_iter().flatten().map(|link| WatchKey::role(&link.id)));
+    if keys.len() > WATCHED_LINKS_MAX {
+        keys = vec![WatchKey::acl()];
+    }
+    keys.push(WatchKey::token(accessor_id));
+    keys
 }
 
 /// Whether `auth_token` is the secret of a token that has not expired.

@@ -42,7 +42,8 @@ pub(in crate::api) fn get_client_allocs(
         Ok(body_with(&NodeClientAllocsResponse { meta, ..NodeClientAllocsResponse::default() }, effects.clone()))
     })?;
     Ok(match outcome {
-        Outcome::Park(park) => Outcome::Park(Park { effects, ..park }),
+        // No ACL token authorizes this query.
+        Outcome::Park(park) => Outcome::Park(Park { effects, auth_token: None, ..park }),
         other => other,
     })
 }

@@ -7,6 +7,7 @@ use crate::api::operator::archive_stream::ArchiveStream;
 use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
 use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::var::Var;
+use crate::state::watch::WatchKey;
 
 use super::ToNode;
 
@@ -40,6 +41,8 @@ pub struct EventFilter {
     pub index: i64,
     /// The token that authorized the subscription. It is checked again when tokens or policies change.
     pub(crate) auth_token: String,
+    /// The keys of all that decides the permissions of that token. The server sets them at each check.
+    pub(crate) permission_keys: Vec<WatchKey>,
     /// Limits events to the variables that the subscriber may list and the services that it may read; `None` for no
     /// limit.
     pub variables: Option<VariablePermissions>,

@@ -1,6 +1,9 @@
 //! Test fixture with ACLs on and callers of every kind.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclRoleLink, AclToken};
 use crate::wire::body::node::go_time;
 use crate::wire::entry::consul_acl::{ConsulAclChanges, ConsulLink, ConsulPolicy, ConsulToken};
@@ -111,6 +114,28 @@ impl World {
         self.write(Command::ConsulAclWrite { changes: Box::new(changes), must_exist: None });
         secret_id
     }
+}
+
+/// Panics unless an entry names each token, policy and role that it has changed. Their holders would go unchecked.
+pub(super) fn assert_changes_are_named(before: &State, after: &State, touched: &Touched) {
+    let index = |state: &State| [state.all_tokens_index(), state.policies_index(), state.roles_index()];
+    if touched.everything || index(before) == index(after) {
+        return;
+    }
+    let versions = |state: &State| {
+        let (mut all, consul) = (BTreeSet::new(), state.consul_acl());
+        all.extend(state.tokens_from("").map(|it| (WatchKey::token(&it.body.accessor_id), it.body.modify_index)));
+        all.extend(state.policies_from("").map(|it| (WatchKey::policy(&it.body.name), it.body.modify_index)));
+        all.extend(state.roles_from("").map(|it| (WatchKey::role(&it.id), it.modify_index)));
+        all.extend(consul.tokens().map(|it| (WatchKey::token(&it.body.accessor_id), it.body.modify_index)));
+        all.extend(consul.policies().map(|it| (WatchKey::policy(&it.body.id), it.body.modify_index)));
+        all.extend(consul.roles().map(|it| (WatchKey::role(&it.body.id), it.body.modify_index)));
+        all
+    };
+    let (old, new, names) = (versions(before), versions(after), BTreeSet::from_iter(&touched.names));
+    // The token of a login is new, so nobody waits with it.
+    let is_login = touched.keys.contains(&WatchKey::logins()) && old.is_subset(&new);
+    assert!(is_login || old.symmetric_difference(&new).all(|(key, _)| names.contains(key)), "at {}", after.index());
 }
 
 /// The accessor of a token of [`World::write_token`].

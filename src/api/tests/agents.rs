@@ -245,6 +245,7 @@ fn client_allocs_prove_and_wait() {
             CallResult::Park(Park {
                 keys,
                 shown: None,
+                auth_token: None,
                 max_query_time: Duration::ZERO,
                 effects: vec![prove(), bind()]
             })

@@ -224,7 +224,9 @@ impl World {
         let index = Index(self.state.index().0 + 1);
         self.written.push(command.clone());
         let entry = Entry { time_unix_nanos: NOW, session: None, command };
+        let before = self.state.clone();
         let applied = self.state.apply(index, Term(1), &entry);
+        acl_world::assert_changes_are_named(&before, &self.state, &applied.touched);
         Resolved { index, result: applied.result }
     }
 

@@ -337,7 +337,7 @@ fn a_token_is_read_by_its_owner_and_by_management() {
     assert_eq!((get(ROOT, "x").error(), get(ROOT, "").error()), (wrong, wrong));
     let ask = [("AccessorID", text(NOBODY)), ("MinQueryIndex", number(4))];
     let CallResult::Park(park) = world.call_as(ROOT, "ACL.GetToken", &ask) else { panic!() };
-    assert_eq!(park.keys, [WatchKey::acl(), WatchKey::logins()]);
+    assert_eq!(park.keys, [WatchKey::acl(), WatchKey::logins(), WatchKey::token(ROOT_ACCESSOR)]);
     let ids = list_of(&[&accessor(1), NOBODY, ROOT_ACCESSOR]);
     let reply: AclTokenSetResponse = world.call_as(ROOT, "ACL.GetTokens", &[("AccessorIDS", ids)]).body();
     assert_eq!(reply.tokens.keys().collect::<Vec<_>>(), [ROOT_ACCESSOR, &accessor(1)]);

@@ -116,7 +116,7 @@ impl Server {
                     }
                     _ => audit::write_of_stream(context!(self, now), &self.streams, key, "started", ""),
                 }
-                self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
+                self.open_stream(now, key, outcome, since);
             }
             (JobPurpose::Show(reply), JobOutcome::Shown(response)) => self.on_rendered(now, &reply, response),
             (JobPurpose::Reencrypt(run), JobOutcome::Resealed(batch)) => {

@@ -1,6 +1,5 @@
 //! Drives the calls that wait for a change or for a lock, and wakes them when entries are applied.
 
-use crate::api::auth::node::is_of_nodes;
 use crate::api::outcome::Park;
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
@@ -147,29 +146,34 @@ impl Server {
             }
             self.tasks.expiry.grace_again();
             self.tasks.serf_health.on_restore(now, &state);
-            self.recheck_permissions(now);
+            self.recheck_permissions(now, touched);
             let index = self.current_state.load().index();
             for id in self.conns.nodes.ids() {
                 self.recheck_node(now, index, &id);
             }
         } else if touched.keys.contains(&WatchKey::acl()) {
-            self.recheck_permissions(now);
+            self.recheck_permissions(now, touched);
         }
     }
 
-    /// Rechecks the permissions of subscriptions, streams and parked queries after a token, policy or role has changed
-    /// or a token has expired.
-    pub(super) fn recheck_permissions(&mut self, now: Instant) {
+    /// Ends the queries and streams of the tokens with these keys. No entry tells of an expiry in time.
+    pub(super) fn on_tokens_expired(&mut self, now: Instant, tokens: Vec<WatchKey>) {
+        let touched = Touched { names: tokens, ..Touched::default() };
+        self.parking.touch(&touched, Index(self.notified_index));
+        self.recheck_permissions(now, &touched);
+    }
+
+    /// Rechecks the permissions of the subscriptions that a change of ACLs concerns, and of the few other streams. A
+    /// parked query watches the keys of its permissions itself.
+    fn recheck_permissions(&mut self, now: Instant, touched: &Touched) {
         if !self.settings.acl_enabled {
             return;
         }
         let (state, ctx, caller) = (self.current_state.load_full(), self.own_ctx(), own_caller());
         self.with_streams(now, |streams, cx| {
-            streams.recheck_subscribers(cx, &state, &ctx);
+            streams.recheck_subscribers(cx, &state, &ctx, touched);
             streams.recheck_streams(cx, &state, &ctx, &caller);
         });
-        // Skip the nodes' queries: their secrets authorize them, and there may be very many.
-        self.parking.recheck(|query| !is_of_nodes(query.method.name));
     }
 
     /// Unbinds the connections of a previous holder of this node ID, and runs the node's parked query again.

@@ -1,5 +1,6 @@
 //! Drives streaming calls: connects the table of served streams with routing and with the handlers.
 
+use crate::api::outcome::StreamOutcome;
 use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
@@ -43,6 +44,16 @@ impl Server {
     ) -> R {
         let (streams, mut stream_cx) = self.stream_context(now);
         work(streams, &mut stream_cx)
+    }
+
+    /// Starts serving a stream. A subscription is authorized again, since ACLs may have changed while its handler ran.
+    pub(super) fn open_stream(&mut self, now: Instant, key: Key, outcome: StreamOutcome, since: u64) {
+        let needs_check = self.settings.acl_enabled && matches!(outcome, StreamOutcome::Events(_));
+        self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
+        if needs_check {
+            let (state, ctx) = (self.current_state.load_full(), self.ctx.clone());
+            self.with_streams(now, |streams, cx| streams.recheck_subscriber(cx, key, &state, &ctx));
+        }
     }
 
     pub(super) fn on_stream_action(&mut self, now: Instant, action: StreamAction) {

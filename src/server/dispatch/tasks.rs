@@ -76,7 +76,7 @@ impl Server {
             TaskAction::Propose(command, purpose) => self.propose_or_settle(now, Some(command), purpose),
             TaskAction::Log(level, text) => self.outputs.log(level, text),
             TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
-            TaskAction::RecheckPermissions => self.recheck_permissions(now),
+            TaskAction::RecheckPermissions(tokens) => self.on_tokens_expired(now, tokens),
             TaskAction::Reencrypt { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reencrypt(run)),
             TaskAction::StoreRecoveryKey => {
                 let command = recovery_key::upkeep(&self.current_state.load_full(), &self.own_ctx());

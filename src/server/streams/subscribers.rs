@@ -1,10 +1,14 @@
 //! Delivers new events to subscribers, and ends the subscriptions that have lost their permission or their state.
 
+use std::collections::BTreeSet;
+
 use crate::api::Ctx;
+use crate::api::auth::access::permission_keys;
 use crate::api::event::{is_persistent, still_allowed};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::state::State;
+use crate::state::watch::{Touched, WatchKey};
 
 use super::context::StreamContext;
 use super::events;
@@ -70,16 +74,41 @@ impl ServedStreams {
         }
     }
 
-    /// Closes, with an error, the subscriptions whose caller has lost the permission for their events (R1.103).
-    pub(in crate::server) fn recheck_subscribers(&mut self, cx: &mut StreamContext<'_>, state: &State, ctx: &Ctx) {
-        let lost: Vec<(Key, String)> = (self.by_key.iter())
-            .filter_map(|(key, served)| match &served.kind {
-                StreamKind::Events { filter, .. } => still_allowed(filter, state, ctx).err().map(|why| (key, why)),
-                _ => None,
-            })
-            .collect();
-        for (key, why) in lost {
-            self.close_subscription(cx, key, &why);
+    /// Rechecks the subscriptions whose permissions depend on something that has changed.
+    pub(in crate::server) fn recheck_subscribers(
+        &mut self,
+        cx: &mut StreamContext<'_>,
+        state: &State,
+        ctx: &Ctx,
+        touched: &Touched,
+    ) {
+        let changed: BTreeSet<WatchKey> = touched.keys.iter().chain(&touched.names).copied().collect();
+        let concerned = self.by_key.iter().filter(|(_, served)| match &served.kind {
+            StreamKind::Events { filter, .. } => {
+                touched.everything || filter.permission_keys.iter().any(|key| changed.contains(key))
+            }
+            _ => false,
+        });
+        for key in concerned.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.recheck_subscriber(cx, key, state, ctx);
+        }
+    }
+
+    /// Closes a subscription with an error if its caller has lost the permission for its events (R1.103), and otherwise
+    /// notes what that permission now depends on.
+    pub(in crate::server) fn recheck_subscriber(
+        &mut self,
+        cx: &mut StreamContext<'_>,
+        key: Key,
+        state: &State,
+        ctx: &Ctx,
+    ) {
+        let Some(ServedStream { kind: StreamKind::Events { filter, .. }, .. }) = self.by_key.get_mut(key) else {
+            return;
+        };
+        match still_allowed(filter, state, ctx) {
+            Ok(()) => filter.permission_keys = permission_keys(&filter.auth_token, state, ctx),
+            Err(why) => self.close_subscription(cx, key, &why),
         }
     }
 

@@ -33,6 +33,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
 use crate::state::kv::KvSession;
+use crate::state::watch::WatchKey;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
@@ -116,8 +117,8 @@ pub(super) enum TaskAction {
     Log(Level, String),
     /// Add this amount to a counter.
     Count(Id, u64),
-    /// Recheck the permissions of open streams and queries, because tokens have expired.
-    RecheckPermissions,
+    /// Recheck the permissions of open streams and queries, because the tokens with these keys have expired.
+    RecheckPermissions(Vec<WatchKey>),
     /// Re-encrypt a batch from the first `most` variables that are not under the newest key.
     Reencrypt { run: u64, most: usize },
     /// Propose the recovery key under the newest key, for [`WritePurpose::RecoveryKey`].

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, SteadyTime, WallTime};
+use crate::state::watch::WatchKey;
 use crate::wire::entry::Command;
 
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
@@ -52,8 +53,8 @@ impl TokenExpiry {
         let date = at.wall.unix_nanos();
         self.rechecked = self.rechecked.min(date);
         if at.state.next_token_expiry_after(self.rechecked)? <= date && self.recheck_not_before <= at.now {
+            actions.push_back(TaskAction::RecheckPermissions(at.state.keys_of_expired_tokens(self.rechecked, date)));
             (self.rechecked, self.recheck_not_before) = (date, at.now + MIN_PAUSE);
-            actions.push_back(TaskAction::RecheckPermissions);
         }
         let due = at.state.next_token_expiry_after(self.rechecked)?;
         Some(after(at.now, due.saturating_sub(date)).max(self.recheck_not_before))
@@ -68,10 +69,10 @@ impl TokenExpiry {
         if first > date || at.now < self.delete_not_before {
             return Some(after(at.now, first.saturating_sub(date)).max(self.delete_not_before));
         }
-        // Readers with one of these tokens must be told that it has expired, not that it is unknown.
-        actions.push_back(TaskAction::RecheckPermissions);
         self.in_flight = Some(first);
         let accessor_ids = at.state.tokens_expired(date, NAMES_AN_ENTRY);
+        // Readers with one of these tokens must be told that it has expired, not that it is unknown.
+        actions.push_back(TaskAction::RecheckPermissions(accessor_ids.iter().map(|id| WatchKey::token(id)).collect()));
         // An entry has tokens of one table, and the next round takes the rest.
         let is_consuls = accessor_ids.first().is_some_and(|first| at.state.is_consul_token(first));
         let of_consul = at.state.deletion_of_consul_tokens(&accessor_ids).filter(|_| is_consuls);

@@ -26,3 +26,4 @@ mod routes;
 mod sessions;
 mod stored_secrets;
 mod variables;
+mod wakeups;

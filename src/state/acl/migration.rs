@@ -48,7 +48,7 @@ impl AclTables {
         self.migration = Migration { index, names };
         let events = rewritten.iter().map(|policy| Event::of_policy(events::ACL_POLICY_UPSERTED, policy)).collect();
         rewritten.into_iter().for_each(|policy| self.put_policy(index, policy));
-        changed(events)
+        changed(self.keys_of_all_tokens(), events)
     }
 
     /// Returns a policy of the `source` tables in the form in which it has the same meaning in these.

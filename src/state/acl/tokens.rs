@@ -13,15 +13,16 @@ use crate::state::acl::consul_tables::ConsulTables;
 use crate::state::acl::migration::Migration;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
-use crate::state::events::{self, Event};
+use crate::state::events::{self, Event, Payload};
 use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
 use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::table::{Span, SpanRows};
-use crate::state::watch::WatchKey;
+use crate::state::watch::{Touched, WatchKey};
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
+use crate::wire::body::consul_acl::ANONYMOUS_ACCESSOR;
 use crate::wire::entry::Command;
 use crate::wire::entry::consul_acl::ConsulAclChanges;
 
@@ -73,6 +74,13 @@ impl AclTables {
 
     pub(in crate::state) fn weight(&self) -> usize {
         self.tokens.weight() + self.policies.weight() + self.roles.weight() + self.consul.weight()
+    }
+
+    /// Returns the keys of all tokens, including the anonymous one, for a change that concerns every caller.
+    pub(super) fn keys_of_all_tokens(&self) -> Vec<WatchKey> {
+        let own = self.tokens.rows().map(|token| token.body.accessor_id.as_str());
+        let of_consul = self.consul.tokens().map(|token| token.body.accessor_id.as_str());
+        own.chain(of_consul).chain([ANONYMOUS_ACCESSOR]).map(WatchKey::token).collect()
     }
 
     /// Adds or replaces a token.
@@ -190,9 +198,10 @@ impl AclTables {
         }
         match self.written_token(at, token) {
             Ok(token) => {
+                let key = WatchKey::token(&token.body.accessor_id);
                 self.put_token(at.index, Arc::new(token));
                 self.bootstrap_index = at.index;
-                changed(Vec::new())
+                changed(vec![key], Vec::new())
             }
             Err(why) => refused(why),
         }
@@ -283,7 +292,7 @@ impl AclTables {
             role.hash = hashes::of_role(&role);
             self.put_role(at.index, role);
         }
-        if roles.is_empty() { Applied::default() } else { changed(Vec::new()) }
+        changed_roles(roles.iter().map(|role| &role.id))
     }
 
     pub(in crate::state) fn write_roles(&mut self, at: EntryPosition, roles: &[AclRole]) -> Applied {
@@ -294,11 +303,7 @@ impl AclTables {
     }
 
     pub(in crate::state) fn delete_roles(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
-        let mut any = false;
-        for id in ids {
-            any |= self.remove_role(at.index, id).is_some();
-        }
-        if any { changed(Vec::new()) } else { Applied::default() }
+        changed_roles(ids.iter().filter(|id| self.remove_role(at.index, id).is_some()))
     }
 
     /// Panics unless the secondary indexes match the tables.
@@ -317,13 +322,27 @@ impl AclTables {
     }
 }
 
-pub(super) fn changed(events: Vec<Event>) -> Applied {
-    Applied { touched: [WatchKey::acl()].into(), events: events.into(), ..Applied::default() }
+/// Returns the effects of a change. `names` must have the key of every token, policy and role that is written or deleted,
+/// since only their holders have their permissions checked again.
+pub(super) fn changed(names: Vec<WatchKey>, events: Vec<Event>) -> Applied {
+    let touched = Touched { names, ..Touched::from([WatchKey::acl()]) };
+    Applied { touched, events: events.into(), ..Applied::default() }
+}
+
+fn changed_roles<'a>(ids: impl Iterator<Item = &'a String>) -> Applied {
+    let names: Vec<WatchKey> = ids.map(|id| WatchKey::role(id)).collect();
+    if names.is_empty() { Applied::default() } else { changed(names, Vec::new()) }
 }
 
 /// Returns the effects of a command that emits an event for every change, so that no events means no change.
 fn changed_if_any(events: Vec<Event>) -> Applied {
-    if events.is_empty() { Applied::default() } else { changed(events) }
+    let names = events.iter().filter_map(|event| match &event.payload {
+        Payload::Token(token) => Some(WatchKey::token(&token.body.accessor_id)),
+        Payload::Policy(policy) => Some(WatchKey::policy(&policy.body.name)),
+        _ => None,
+    });
+    let names: Vec<WatchKey> = names.collect();
+    if events.is_empty() { Applied::default() } else { changed(names, events) }
 }
 
 impl State {
@@ -390,6 +409,17 @@ impl State {
         let mut over: Vec<_> = over.collect();
         over.sort_unstable();
         over.into_iter().take(most).map(|(_, accessor)| accessor.to_string()).collect()
+    }
+
+    /// Returns the keys of the tokens that expire later than `after`, and no later than `until`.
+    pub(crate) fn keys_of_expired_tokens(&self, after: i64, until: i64) -> Vec<WatchKey> {
+        let first = (after.saturating_add(1), Arc::<str>::from(""));
+        let mut keys = Vec::new();
+        for set in self.expirations().filter(|set| set.get_max().is_some_and(|(last, _)| *last > after)) {
+            let expired = set.range::<_, (i64, Arc<str>)>(first.clone()..).take_while(|(at, _)| *at <= until);
+            keys.extend(expired.map(|(_, accessor)| WatchKey::token(accessor)));
+        }
+        keys
     }
 
     /// Returns the policy with this name.

@@ -124,6 +124,7 @@ fn seconds(at: EntryPosition) -> i64 {
 /// Adds the effects of one step of a command to those of the whole.
 fn absorb(whole: &mut Applied, step: Applied) {
     whole.touched.keys.extend(step.touched.keys);
+    whole.touched.names.extend(step.touched.names);
     whole.events.extend(step.events);
 }
 

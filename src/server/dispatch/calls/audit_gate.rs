@@ -57,9 +57,7 @@ impl Server {
             _ if !is_durable => self.refuse_unrecorded(now, waiter),
             // The leader may have changed meanwhile.
             Waiter::Call(id) => self.calls.resume(id, Next::Route),
-            Waiter::Stream(key, outcome, since) => {
-                self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, *outcome, since))
-            }
+            Waiter::Stream(key, outcome, since) => self.open_stream(now, key, *outcome, since),
         }
     }
 

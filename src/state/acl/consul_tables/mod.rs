@@ -24,6 +24,7 @@ use crate::state::acl::Token;
 use crate::state::acl::consul::ConsulRules;
 use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::Table;
+use crate::state::watch::WatchKey;
 use crate::state::weight::{ENTRY_BYTES, RULES_COPIES, Weight};
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
@@ -307,6 +308,12 @@ impl ConsulTables {
             self.policy_ids(&token.body).into_iter().map(of_policy).chain(token.body.roles.iter().map(of_role));
         let last = linked.fold(token.body.modify_index, u64::max);
         if last > token.body.create_index { last } else { 0 }
+    }
+
+    /// Returns the keys of a token's roles and policies, including those that have been deleted.
+    pub(crate) fn keys_of_links(&self, token: &TokenRow) -> Vec<WatchKey> {
+        let roles = token.body.roles.iter().map(|link| WatchKey::role(&link.id));
+        self.policy_ids(&token.body).into_iter().map(WatchKey::policy).chain(roles).collect()
     }
 
     /// Returns the size of the rules of a token, in bytes.

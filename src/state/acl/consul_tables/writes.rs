@@ -128,6 +128,16 @@ impl ConsulTables {
         (ids().any(|id| id == MANAGEMENT_POLICY_ID), ids().any(|id| self.restricts(id)))
     }
 
+    /// Returns the keys of the tokens, policies and roles that these changes are about to write or delete.
+    fn keys_changed_by(&self, changes: &ConsulAclChanges) -> Vec<WatchKey> {
+        let of_methods = changes.deleted_methods.iter().flat_map(|name| self.tokens_of_method(name));
+        let tokens = changes.tokens.iter().chain(of_methods).map(|it| &it.accessor_id).chain(&changes.deleted_tokens);
+        let policies = changes.policies.iter().map(|it| &it.id).chain(&changes.deleted_policies);
+        let roles = changes.roles.iter().map(|it| &it.id).chain(&changes.deleted_roles);
+        let of_links = policies.map(|id| WatchKey::policy(id)).chain(roles.map(|id| WatchKey::role(id)));
+        tokens.map(|id| WatchKey::token(id)).chain(of_links).collect()
+    }
+
     /// Names the datacenter by which limits are judged. That may change the permissions of every token.
     fn set_datacenter(&mut self, index: Index, datacenter: &str) {
         datacenter.clone_into(&mut self.datacenter);
@@ -162,8 +172,13 @@ impl AclTables {
         next.consul = self.consul.or_built_in().clone();
         match next.change_consul(at.index, changes, must_exist).and_then(|()| next.check_unique(changes)) {
             Ok(()) => {
+                let has_moved = next.consul.datacenter != self.consul.datacenter;
+                let mut names = self.consul.keys_changed_by(changes);
+                if has_moved {
+                    names.extend(next.keys_of_all_tokens());
+                }
                 *self = next;
-                changed(Vec::new())
+                changed(names, Vec::new())
             }
             Err(why) => refused(with_status(400, why)),
         }

@@ -174,6 +174,16 @@ impl WatchKey {
         WatchKey::of(21, "")
     }
 
+    /// Returns the key of one Consul session, whether or not it exists.
+    pub(crate) fn kv_session(id: &str) -> WatchKey {
+        WatchKey::of(49, id)
+    }
+
+    /// Returns the key of the Consul sessions of the node that has this name in any letter case.
+    pub(crate) fn kv_sessions_of(node: &str) -> WatchKey {
+        WatchKey::of(50, &node.to_ascii_lowercase())
+    }
+
     /// Returns the key of a scope of service instances.
     pub(super) fn services(scope: &str) -> WatchKey {
         WatchKey::of(22, scope)

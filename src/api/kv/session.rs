@@ -246,30 +246,32 @@ pub(in crate::api) fn destroy(request: &Call<'_, KvSessionDestroy>, state: &Stat
 
 pub(in crate::api) fn read(request: &Call<'_, KvSessionRead>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
-    show(state.kv_session(&args.id).into_iter(), &args.query, request, state, ctx)
+    show(state.kv_session(&args.id).into_iter(), WatchKey::kv_session(&args.id), &args.query, request, state, ctx)
 }
 
 pub(in crate::api) fn list(request: &Call<'_, KvSessionList>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
-    show(state.kv_sessions(), &args.query, request, state, ctx)
+    show(state.kv_sessions(), WatchKey::kv_sessions(), &args.query, request, state, ctx)
 }
 
 pub(in crate::api) fn list_of_node(request: &Call<'_, KvSessionNode>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     let sessions = state.kv_sessions().filter(|session| session.spec.node.eq_ignore_ascii_case(&args.node));
-    show(sessions, &args.query, request, state, ctx)
+    show(sessions, WatchKey::kv_sessions_of(&args.node), &args.query, request, state, ctx)
 }
 
-/// Answers with those of the sessions that the caller may use or read, or with all for `operator:read`.
+/// Answers with those of the sessions that the caller may use or read, or with all for `operator:read`. A blocking query
+/// waits for a change of `watched`.
 fn show<'a>(
     sessions: impl Iterator<Item = &'a Arc<KvSession>>,
+    watched: WatchKey,
     query: &QueryOptions,
     request: &Request<'_>,
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
     let permissions = Permissions::of(&query.auth_token, state, ctx)?;
-    let keys = || vec![WatchKey::kv_sessions()];
+    let keys = || vec![watched];
     let acl = &permissions.access.acl;
     // Consul's policies decide by the node which sessions a list has, so it changes with them.
     let changed_at = if permissions.follows_consul(state) { permissions.access.changed_at(state) } else { Index(0) };

@@ -13,10 +13,13 @@ use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclPolicyLink, AclRole, AclRoleLink, AclToken};
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ConsulAuthMethod};
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::kv::{KvReadRequest, KvReadResponse};
+use crate::wire::body::kv::{
+    KvReadRequest, KvReadResponse, KvSessionNodeRequest, KvSessionReadRequest, KvSessionsResponse,
+};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::entry::Command;
 use crate::wire::entry::consul_acl::{ConsulAclChanges, ConsulLink, ConsulPolicy, ConsulRole, ConsulToken};
+use crate::wire::entry::kv::KvSessionSpec;
 
 /// The secrets of callers that each have their permissions in another way. Each is also the name of the token's only
 /// policy, and of its role if it has one.
@@ -252,4 +255,24 @@ fn a_subscription_ends_if_its_token_was_deleted_while_its_handler_ran() {
     runs_after(&mut rig, own_deletion("own"));
     rig.feed(Input::Ran { job: job.id, outcome });
     assert!(is_closed(&mut rig, subscriber));
+}
+
+#[test]
+fn a_session_runs_only_the_queries_for_itself_and_for_its_node() {
+    let mut rig = Rig::new();
+    let create = |id: &str, node: &str| {
+        let spec = KvSessionSpec { id: id.into(), node: node.into(), lifetime: 60_000_000_000, ..Default::default() };
+        Command::KvSessionCreate(spec)
+    };
+    let destroy = |id: &str| Command::KvSessionDestroy { id: id.into() };
+    for (command, shown) in [(create("s", "Web"), 1), (destroy("s"), 0)] {
+        runs_after(&mut rig, create("other", "db"));
+        let query = waiting(&rig, "");
+        let of_id = rig.call("Holdfast.KVSessionRead", &KvSessionReadRequest { id: "s".into(), query: query.clone() });
+        let of_node = rig.call("Holdfast.KVSessionNode", &KvSessionNodeRequest { node: "wEB".into(), query });
+        assert_eq!([destroy("other"), command].map(|command| runs_after(&mut rig, command)), [0, 2]);
+        for conn in [of_id, of_node] {
+            assert_eq!(rig.answer::<KvSessionsResponse>(conn).unwrap().sessions.len(), shown);
+        }
+    }
 }

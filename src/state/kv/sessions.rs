@@ -27,6 +27,14 @@ pub(crate) fn session_not_found(id: &str) -> String {
     format!("RPC Error:: 404,Session id '{id}' not found")
 }
 
+/// Records that a session has begun or ended, for the queries that show it.
+fn record_session_change(spec: &KvSessionSpec, applied: &mut Applied) {
+    if !applied.touched.keys.contains(&WatchKey::kv_sessions()) {
+        applied.touched.keys.push(WatchKey::kv_sessions());
+    }
+    applied.touched.names.extend([WatchKey::kv_session(&spec.id), WatchKey::kv_sessions_of(&spec.node)]);
+}
+
 impl Kv {
     /// Applies `KvSessionCreate`. A known ID changes nothing.
     pub(in crate::state) fn create_session(&mut self, at: EntryPosition, spec: &KvSessionSpec) -> Applied {
@@ -52,7 +60,9 @@ impl Kv {
             history: Arc::clone(&self.history),
         };
         self.add_session(at.index, session);
-        Applied::touching(WatchKey::kv_sessions())
+        let mut applied = Applied::default();
+        record_session_change(spec, &mut applied);
+        applied
     }
 
     /// Returns the error for a new session without a TTL, if half of a limit is used. Forgotten ones never end, and must
@@ -135,9 +145,7 @@ impl Kv {
                 self.delays.put(key, at.time_unix_nanos.saturating_add(delay));
             }
         }
-        if !applied.touched.keys.contains(&WatchKey::kv_sessions()) {
-            applied.touched.keys.push(WatchKey::kv_sessions());
-        }
+        record_session_change(&session.spec, applied);
     }
 
     /// Removes a session. The caller must free its keys.

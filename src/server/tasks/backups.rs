@@ -29,6 +29,8 @@ const REST_MIN: Duration = Duration::from_secs(8);
 const BYTES_PER_SECOND_OF_REST: u64 = 4 * 1024 * 1024;
 /// Interval at which a server that cannot take a due backup checks again.
 const RECHECK: Duration = Duration::from_millis(250);
+/// Time for which a leader's backup waits for keys that are missing, as those of a restored snapshot are for a moment.
+const KEYS_WAIT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Age up to which a cluster gets hourly backups.
 const YOUTH: Duration = Duration::from_secs(24 * 3600);
@@ -214,6 +216,8 @@ pub(in crate::server) struct Backups {
     seen: Moment,
     /// The leader's log index that this follower must reach before its next request.
     awaited: Option<u64>,
+    /// The time since which this leader's due requests have found keys missing.
+    keyless_since: Option<Instant>,
     /// The time in the name of the newest regular backup.
     regular_at: Option<WallTime>,
     /// The times at which a regular backup, one for a vital change, and an hourly one are due.
@@ -240,6 +244,7 @@ impl Backups {
             phase: if every.is_zero() { Phase::Off } else { Phase::New },
             seen: Moment::default(),
             awaited: None,
+            keyless_since: None,
             regular_at: None,
             regular_due: Instant::ZERO,
             change_due: None,
@@ -318,6 +323,12 @@ impl Backups {
     pub(in crate::server) fn has_caught_up(&mut self, applied: u64, of_leader: Option<u64>) -> bool {
         self.awaited = of_leader.map(|index| self.awaited.unwrap_or(index));
         self.awaited.take_if(|awaited| *awaited <= applied).is_some()
+    }
+
+    /// Whether a leader still waits for missing keys. If they are lost, a backup without them is better than none.
+    pub(in crate::server) fn awaits_keys(&mut self, now: Instant, has_keys: bool) -> bool {
+        self.keyless_since = (!has_keys).then(|| self.keyless_since.unwrap_or(now));
+        self.keyless_since.is_some_and(|since| now < since + KEYS_WAIT)
     }
 
     /// Returns the request to make, if one is due. `moment` is `None` while this server is behind or cut off.

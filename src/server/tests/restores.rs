@@ -1,14 +1,17 @@
 //! Tests of the checks before a restore, and of what a restore means for waiting clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::large_calls::{roomy, with_settings};
 use super::operators::{frame, last_frame};
 use super::rig::{Rig, query_options, write};
+use crate::api::operator::snapshot::lacks_keys;
 use crate::api::outcome::EventFilter;
 use crate::consensus::{Leadership, Notice};
 use crate::server::io::{Input, Settings};
 use crate::server::streams::events::Next;
+use crate::server::tasks::backups::BackupRequest;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
@@ -67,13 +70,36 @@ fn a_restore_needs_the_keys_of_its_variables() {
 }
 
 #[test]
+fn the_backup_after_a_restore_waits_for_the_snapshots_keys_but_not_for_ever() {
+    for are_loaded in [true, false] {
+        let backup_every = Duration::from_secs(3600);
+        let mut rig = with_settings(Settings { backup_every, gives_open_snapshots: true, ..super::rig::settings() });
+        super::stored_secrets::learn_members(&mut rig);
+        rig.wait(Duration::from_secs(1));
+        assert!(matches!(rig.backups.pop(), Some(BackupRequest::Look { .. })));
+        rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
+        rig.disk = Ok(false);
+        assert_eq!(rig.restore(&foreign_archive(), 1000).error_msg, "");
+        rig.feed(Input::BackedUp(Default::default()));
+        rig.wait(Duration::from_secs(1));
+        assert!(rig.backups.is_empty());
+        while are_loaded && !rig.wanted.is_empty() {
+            rig.answer_keys().into_iter().for_each(|keys| rig.feed(keys));
+        }
+        rig.wait(Duration::from_secs(if are_loaded { 1 } else { 5 }));
+        let Some(BackupRequest::Take { contents, .. }) = rig.backups.pop() else { panic!("no backup was taken") };
+        assert_eq!(lacks_keys(&contents.state, &contents.meta), !are_loaded);
+    }
+}
+
+#[test]
 fn a_restore_whose_backup_hangs_fails_and_frees_its_place() {
     let mut rig = leader();
     let (archive, file) = (rig.save(), rig.backup_file.take());
     let conn = rig.stream("Operator.SnapshotRestore", &write());
     rig.say(conn, &[frame(&archive), last_frame("EOF")].concat());
     for (seconds, has_failed) in [(59, false), (1, true)] {
-        rig.wait(std::time::Duration::from_secs(seconds));
+        rig.wait(Duration::from_secs(seconds));
         rig.feed(Input::Process(Default::default()));
         assert_eq!(String::from_utf8_lossy(&rig.received(conn)).contains("--no-backup"), has_failed);
     }
@@ -157,7 +183,7 @@ fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls()
         let query = QueryOptions { region, min_query_index, max_query_time, ..QueryOptions::default() };
         let conn = rig.call("Variables.Read", &VariablesReadRequest { path: "a".to_owned(), query });
         let has_waited = rig.server.parking.parked.waiters() == 1;
-        rig.wait(std::time::Duration::from_secs(2));
+        rig.wait(Duration::from_secs(2));
         (has_waited, rig.answer::<VariablesReadResponse>(conn).unwrap().meta.index)
     };
     assert_eq!([watch(kept + 10), watch(1 << 40), watch(kept)], [(false, 1 << 40), (true, 1 << 40), (true, kept)]);

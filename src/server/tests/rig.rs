@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::calls::run::run_job;
 use crate::server::io::ClusterOutput;
 use crate::server::io::{Input, Job, JobOutcome, Listener, Output, Settings};
+use crate::server::tasks::backups::BackupRequest;
 use crate::state::State;
 use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
@@ -121,6 +122,8 @@ pub(in crate::server) struct Rig {
     pub(super) log_lag: Duration,
     /// The result of the backup before a restore; `None` for one that never ends.
     pub(super) backup_file: Option<Result<String, String>>,
+    /// The requests for scheduled backups so far.
+    pub(super) backups: Vec<BackupRequest>,
 }
 
 pub(in crate::server) fn settings() -> Settings {
@@ -179,6 +182,7 @@ impl Rig {
             held_jobs: None,
             deaf: None,
             log_lag: Duration::ZERO,
+            backups: Vec::new(),
             backup_file: Some(Ok("/backups/before-restore.snap".to_owned())),
         }
     }
@@ -228,6 +232,7 @@ impl Rig {
                 let file = |id: String| self.keys.get(&id).map(|seed| (id, KeyFile(pkcs8(seed))));
                 return vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())];
             }
+            Output::Backup(request) => self.backups.push(request),
             Output::SaveBeforeRestore(backup) => {
                 let answer = |result| Input::SavedBeforeRestore { id: backup.id, result };
                 return self.backup_file.clone().map(answer).into_iter().collect();

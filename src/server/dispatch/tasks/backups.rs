@@ -40,17 +40,18 @@ impl Server {
 
     /// Whether this server is neither behind nor cut off. The backup of such a server would pass for the newest one.
     fn is_fit_for_backup(&mut self, now: Instant, state: &State) -> bool {
-        let leader = &self.leader;
-        if self.shutdown.is_stopping() || leader.known.is_self {
-            return !self.shutdown.is_stopping() && leader.leads_with_lease(now);
-        }
-        let is_member = leader.standing == Standing::Member && !leader.awaits_membership && !leader.awaits_admission;
-        let is_heard = leader.heard.is_some_and(|at| now.since(at) <= self.settings.sign_interval * MISSED_SIGNS_MAX);
         let has = |key_id: &str| self.ctx.cipher.as_ref().is_some_and(|cipher| cipher.has(key_id));
         let newest = state.signing_keys().last().is_some_and(|key| has(&key.key_id));
         let has_keys = newest
             && state.key_uses().all(|(key_id, _)| has(key_id))
             && state.recovery().is_none_or(|record| has(&record.encrypted.key_id));
+        let leader = &self.leader;
+        if self.shutdown.is_stopping() || leader.known.is_self {
+            let serves = !self.shutdown.is_stopping() && leader.leads_with_lease(now);
+            return serves && !self.tasks.backups.awaits_keys(now, has_keys);
+        }
+        let is_member = leader.standing == Standing::Member && !leader.awaits_membership && !leader.awaits_admission;
+        let is_heard = leader.heard.is_some_and(|at| now.since(at) <= self.settings.sign_interval * MISSED_SIGNS_MAX);
         let is_fit = is_member && is_heard && has_keys && !leader.is_behind && !leader.is_stuck;
         let of_leader = self.peers.leader_beat(context!(self, now)).map(|beat| beat.applied).filter(|_| is_fit);
         self.tasks.backups.has_caught_up(state.index().0, of_leader)

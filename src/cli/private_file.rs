@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
 use crate::cli::Failure;
@@ -82,6 +82,12 @@ impl PrivateFile {
         // `EXCL` ensures that no other process has the file open, and follows no symbolic link.
         let file = open(&part, OFlags::CREATE | OFlags::EXCL)?;
         Ok(PrivateFile { file, part: Some(part), target, name: name.to_owned() })
+    }
+
+    /// Whether the bytes go to standard output, where a further line would damage them.
+    pub(crate) fn is_standard_output(&self) -> bool {
+        let id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+        fstat(&self.file).is_ok_and(|own| fstat(io::stdout()).map(id) == Ok(id(own)))
     }
 
     /// Appends bytes.

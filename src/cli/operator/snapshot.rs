@@ -108,7 +108,7 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     if head.lacks_keys {
         log_line(&format!("warning: {}", archive::LACKS_KEYS));
     }
-    let Some(to) = to else { return Ok(Exit::Done) };
+    let Some(to) = to.filter(|to| !to.is_standard_output()) else { return Ok(Exit::Done) };
     to.keep()?;
     if context.json {
         let mut value =

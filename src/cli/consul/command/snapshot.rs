@@ -34,6 +34,9 @@ fn file_of(line: &Line) -> Result<&Path, Failure> {
 /// Returns the file to save to, with the parts that `-append-filename` names before its extension.
 fn appended(line: &Line, agent: &Agent) -> Result<PathBuf, Failure> {
     let file = file_of(line)?;
+    if file.as_os_str() == "-" {
+        return Ok(PathBuf::from("/dev/stdout"));
+    }
     let Some(parts) = line.non_empty("append-filename") else { return Ok(file.to_owned()) };
     let (own, mut name) = (agent.get(SAVING, "agent/self")?, file.file_stem().unwrap_or_default().to_owned());
     for (part, field) in [("version", "Version"), ("dc", "Datacenter")] {
@@ -73,9 +76,13 @@ fn save(line: &Line, streams: &mut Streams<'_>) -> Ended {
         }
     });
     let (meta, held) = verified.map_err(|failure| during(SAVING, &failure))?.map_err(|it| refused(SAVING, &it))?;
+    let is_streamed = to.is_standard_output();
     to.keep().map_err(|failure| during(SAVING, &failure))?;
     if !missing_keys(&meta, &held).is_empty() {
         writeln!(streams.err, "Warning: {}", archive::LACKS_KEYS)?;
+    }
+    if is_streamed {
+        return Ok(Exit::Done);
     }
     streams.done(format_args!("Saved and verified snapshot to index {}", meta.index))
 }

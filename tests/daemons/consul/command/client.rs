@@ -80,6 +80,15 @@ fn a_backup_job_saves_a_snapshot_that_rebuilds_a_container() {
     let index = run(&old, "snapshot inspect -format=json backup-dc1.snap").json()["Meta"]["Index"].clone();
     assert_eq!(saved, format!("Saved and verified snapshot to index {index}\n"));
     assert!(run(&old, "snapshot inspect backup-dc1.snap").ok().contains(&format!("\n Index        {index}\n")));
+    let mut own = old.cli();
+    own.args(["operator", "snapshot", "save", "/dev/stdout"]).env("HOLDFAST_TOKEN", "root");
+    let [dash, device] =
+        ["-", "/dev/stdout"].map(|it| consul(Consul::of(&old).address, &format!("snapshot save {it}")));
+    for mut command in [own, dash, device] {
+        let output = command.env("CONSUL_HTTP_TOKEN", "root").current_dir(first.folder()).output().unwrap();
+        fs::write(first.folder().join("piped.snap"), output.stdout).unwrap();
+        run(&old, "snapshot inspect piped.snap").ok();
+    }
     let response = Consul::of(&old).with_token("root").get("snapshot?stale");
     assert_eq!((response.status, response.header("x-consul-knownleader")), (200, Some("true")));
     drop(old);

@@ -47,7 +47,8 @@ const PIECE_BYTES: usize = 64 * 1024;
 
 const NO_RECOVERY_KEY: &str = "--keyring needs a file with the recovery key here. Copy the files of a key ring into the \
                                directory keyring in the leader's data directory instead";
-const NO_BACKUP: &str = "the leader runs an earlier version, and has not saved the state from before the restore";
+pub(in crate::cli) const NO_BACKUP: &str =
+    "the leader runs an earlier version, and has not saved the state from before the restore";
 
 /// Runs a `snapshot` subcommand.
 ///

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cli::consul::text;
 use crate::cli::input::{self, Rereadable};
-use crate::cli::operator::snapshot::{missing_keys, summarized, way_back};
+use crate::cli::operator::snapshot::{NO_BACKUP, missing_keys, summarized, way_back};
 use crate::cli::private_file::PrivateFile;
 use crate::cli::{Exit, Failure, output};
 use crate::state::snapshot::summary::first_pass;
@@ -97,15 +97,23 @@ fn restore(line: &Line, streams: &mut Streams<'_>) -> Ended {
     let answer = agent.0.upload(&format!("snapshot?{}", options.join("&")), source, bytes);
     let answer = answer.map_err(|failure| during(RESTORING, &failure))?.map_err(|it| refused(RESTORING, &it))?;
     let answer = decoded(RESTORING, &answer)?;
-    for warning in answer["Warnings"].as_array().into_iter().flatten() {
-        writeln!(streams.err, "Warning: {}", output::clean(warning.as_str().unwrap_or_default()))?;
-    }
-    if let backup @ Value::Object(_) = &answer["Backup"] {
-        let [server, file] = ["Server", "File"].map(|field| text(backup, field).to_owned());
-        let backup = SnapshotBeforeRestore { server, file, needs_all: backup["NeedsAll"] == true };
-        writeln!(streams.err, "{}", way_back(&backup).1)?;
+    for note in notes(&answer, !line.is_on("no-backup")) {
+        writeln!(streams.err, "{note}")?;
     }
     streams.done("Restored snapshot")
+}
+
+/// Returns the warnings in the answer to a restore, and the way back.
+fn notes(answer: &Value, wants_backup: bool) -> Vec<String> {
+    let warnings = answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut notes = Vec::from_iter(warnings.map(|warning| format!("Warning: {}", output::clean(warning))));
+    if let backup @ Value::Object(_) = &answer["Backup"] {
+        let [server, file] = ["Server", "File"].map(|field| text(backup, field).to_owned());
+        notes.push(way_back(&SnapshotBeforeRestore { server, file, needs_all: backup["NeedsAll"] == true }).1);
+    } else if wants_backup {
+        notes.push(format!("Warning: {NO_BACKUP}"));
+    }
+    notes
 }
 
 fn inspect(line: &Line, streams: &mut Streams<'_>) -> Ended {
@@ -127,4 +135,16 @@ fn inspect(line: &Line, streams: &mut Streams<'_>) -> Ended {
         writeln!(streams.out, " {name:<23}{count}")?;
     }
     Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_warns_if_the_leader_has_saved_nothing_unasked() {
+        let answer = json!({ "Warnings": [], "Backup": null });
+        assert!(notes(&answer, true).concat().contains("has not saved the state"));
+        assert_eq!(notes(&answer, false), [""; 0]);
+    }
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::state::acl::consul_tables::rows::{ROW_POLICY, ROW_TOKEN};
 use crate::state::kv::checks::{self as bindings, Binding};
 use crate::state::kv::rows::{ROW_KEY, ROW_SESSION};
 use crate::state::kv::ties::Tie;
@@ -138,6 +139,11 @@ impl RowChecker {
                 // The order of later rows is not compared with this one.
                 may_drop_batch = name != namespaces::DEFAULT;
             }
+            tag::CONSUL_ACL => match first_field(&row)?.u64()? {
+                ROW_POLICY => self.summary.consul_policies += 1,
+                ROW_TOKEN => self.summary.consul_tokens += 1,
+                _ => {}
+            },
             tag::ROLES if !self.references.define(Kind::RoleName, &AclRole::decode(&mut row.clone())?.name) => {
                 return Err(row.error("roles are out of order, or two have one name"));
             }

@@ -36,6 +36,8 @@ pub(crate) struct Summary {
     pub(super) locks: usize,
     pub(super) consul_keys: usize,
     pub(super) consul_sessions: usize,
+    pub(super) consul_tokens: usize,
+    pub(super) consul_policies: usize,
     pub(super) instances: usize,
     pub(super) used_keys: BTreeSet<Arc<str>>,
     /// Whether there is an unencrypted copy of a secret, or a URL with a secret.
@@ -123,6 +125,9 @@ impl Summary {
         ];
         if self.rows_of(tag::KV) > 0 {
             counts.extend([("Consul keys", self.consul_keys), ("Consul sessions", self.consul_sessions)]);
+        }
+        if self.consul_tokens + self.consul_policies > 0 {
+            counts.extend([("Consul tokens", self.consul_tokens), ("Consul policies", self.consul_policies)]);
         }
         counts.extend((self.instances > 0).then_some(("Service instances", self.instances)));
         counts

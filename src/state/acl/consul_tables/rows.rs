@@ -13,9 +13,9 @@ use super::ConsulTables;
 
 /// Tags of rows, in their order. Never reuse one.
 const ROW_DATACENTER: u64 = 1;
-const ROW_POLICY: u64 = 2;
+pub(in crate::state) const ROW_POLICY: u64 = 2;
 const ROW_ROLE: u64 = 3;
-const ROW_TOKEN: u64 = 4;
+pub(in crate::state) const ROW_TOKEN: u64 = 4;
 
 pub(in crate::state) const SECTION: Section = Section {
     tag: tag::CONSUL_ACL,

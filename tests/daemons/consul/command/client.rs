@@ -42,6 +42,10 @@ fn a_script_bootstraps_acls_and_uses_keys_until_it_leaves() {
     assert!(!as_root(r#"kv import {"key":"b","value":"c2VjcmV0"}"#).failed(1).contains("c2VjcmV0"));
     assert!(as_root("members").ok().lines().nth(1).unwrap().contains("alive   server"));
     assert_eq!(as_root("members -status=failed").status, Some(2));
+    let file = setup.folder().join("acl.snap");
+    as_root(&format!("snapshot save {}", file.display())).ok();
+    let held = agent.holdfast(&["operator", "snapshot", "inspect", "--json", file.to_str().unwrap()]).json();
+    assert!(["consul_tokens", "consul_policies"].iter().all(|it| held["holds"][it].as_u64() >= Some(1)), "{held}");
     assert!(as_root("monitor").failed(127).contains("holdfast monitor"));
     assert_eq!(as_root("leave").ok(), "Graceful leave complete\n");
     assert!(agent.exit().success());

@@ -90,6 +90,8 @@ pub(in crate::server) struct PeerMachine {
     pub(super) lost_entries: u64,
     /// Version of the secret file that each replica has on disk.
     pub(super) secret_versions: BTreeMap<u64, u64>,
+    /// The members without this server's key for admitting servers, as last logged.
+    pub(super) logged_without_key: Option<Vec<u64>>,
     /// Time of the next recheck of the links, which may close some.
     pub(super) check_at: Option<Instant>,
     /// This server's acceptance rules, which the others compare with their own.
@@ -181,6 +183,7 @@ impl PeerMachine {
             asking: Asking::new(settings, now),
             proofs: Proofs::new(settings),
             secret_versions: BTreeMap::new(),
+            logged_without_key: None,
             check_at: None,
             memory_bytes: settings.memory_bytes as u64,
             rules: Rules {

@@ -183,9 +183,14 @@ impl Proofs {
         if self.admits_by_key() { marked(&secret, &self.given) } else { secret }
     }
 
+    /// Whether a key admits servers, and this server has one.
+    pub(super) fn has_key(&self) -> bool {
+        self.admits_by_key() && !self.given.0.is_empty()
+    }
+
     /// Whether the secret was made before the key that admits servers was set.
     pub(super) fn predates_key(&self) -> bool {
-        self.admits_by_key() && !self.given.0.is_empty() && !is_made_under(&self.kept.secret, &self.given)
+        self.has_key() && !is_made_under(&self.kept.secret, &self.given)
     }
 
     // Members.
@@ -284,9 +289,14 @@ impl Proofs {
         }
     }
 
+    /// Whether the link's peer has the secret or the key with which this server admits others.
+    pub(super) fn shows_admitting(&self, conn: ConnId) -> bool {
+        self.shown(conn) == ProvedSecret::Admitting
+    }
+
     /// Whether the link's peer may become a member. `is_named` says that the configuration lists its address.
     pub(super) fn may_join(&self, conn: ConnId, is_named: bool) -> bool {
-        self.by_certificate || self.shown(conn) == ProvedSecret::Admitting || is_named && self.is_bootstrapping()
+        self.by_certificate || self.shows_admitting(conn) || is_named && self.is_bootstrapping()
     }
 
     /// Whether servers that list each other in their configuration need no further proof. This holds until all members

@@ -56,12 +56,43 @@ impl PeerMachine {
         // A server that the former key admitted knows the secret, and could use it under a member's ID.
         if lacking.is_empty() && has_space && self.proofs.predates_key() {
             self.replace_secret(term, "it is older than the key that admits servers");
+        } else if lacking.is_empty() && self.proofs.has_key() && !self.proofs.predates_key() {
+            self.log_members_without_key();
         }
         for replica in lacking {
             if let Some(conn) = self.links.to_replica(replica) {
                 self.give_secret(conn);
             }
         }
+    }
+
+    /// Logs whether a change of the key has reached all members. One that was left out works as before, so nothing else
+    /// shows that it still admits a removed server.
+    fn log_members_without_key(&mut self) {
+        let mut without = Vec::new();
+        for replica in self.others() {
+            let Some(conn) = self.links.to_replica(replica) else { return };
+            without.extend((!self.proofs.shows_admitting(conn)).then_some(replica));
+        }
+        if self.logged_without_key.as_ref() == Some(&without) {
+            return;
+        }
+        if without.is_empty() {
+            self.log(Level::Info, "all members have the same key for admitting servers".to_owned());
+        } else {
+            let text = "members lack this server's key for admitting servers, and still admit whoever has theirs; restart \
+                        all servers with the present key in Consul's encrypt, or in cluster.secret_file";
+            self.log(Level::Warn, format!("{text}: names={}", self.names_of(without.iter().copied())));
+        }
+        self.logged_without_key = Some(without);
+    }
+
+    fn names_of(&self, replicas: impl Iterator<Item = u64>) -> String {
+        let name = |replica| match self.peer_table.by_replica(replica) {
+            Some(peer) => peer.server.name.clone(),
+            None => format!("{replica:016x}"),
+        };
+        replicas.map(name).collect::<Vec<_>>().join(",")
     }
 
     /// Replaces the current secret with a new one, as the leader of `term`. Returns the new version.
@@ -72,15 +103,8 @@ impl PeerMachine {
         let kept = self.proofs.kept().clone();
         if self.proofs.is_keeping() || kept.number == 0 || !kept.is_strict || !kept.before.0.is_empty() {
             let lacks = |replica: &u64| self.secret_versions.get(replica) != Some(&kept.number);
-            let name = |replica| match self.peer_table.by_replica(replica) {
-                Some(peer) => peer.server.name.clone(),
-                None => format!("{replica:016x}"),
-            };
-            let names: Vec<String> = self.others().into_iter().filter(lacks).map(name).collect();
-            return Err(format!(
-                "the secret in force is not on all members yet, which are to have it first: {}",
-                names.join(",")
-            ));
+            let names = self.names_of(self.others().into_iter().filter(lacks));
+            return Err(format!("the secret in force is not on all members yet, which are to have it first: {names}"));
         }
         self.replace_secret(term, "an operator has asked for that");
         Ok(version(term, kept.number))

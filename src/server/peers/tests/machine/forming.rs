@@ -252,6 +252,21 @@ fn secret_changes_with_the_key_and_only_then() {
 }
 
 #[test]
+fn leader_names_the_member_that_a_change_of_the_key_has_left_out() {
+    let mut net = founded(Admit::File, Some(KEY));
+    net.hosts[0].lines.clear();
+    let warning =
+        format!("cluster.secret_file: names={}", net.hosts[2].machine.as_ref().unwrap().peer_table.own().name);
+    for (restarted, wanted) in [(0..2, [1, 0]), (2..3, [1, 1]), (1..2, [1, 1])] {
+        restarted.for_each(|n| net.restart_with(n, Admit::File, Some(OTHER_KEY)));
+        net.lead(0, Duration::from_secs(10));
+        let lines = &net.hosts[0].lines;
+        let count = |text: &str| lines.iter().filter(|line| line.contains(text)).count();
+        assert_eq!([count(&warning), count("all members have the same key")], wanted, "{lines:#?}");
+    }
+}
+
+#[test]
 fn member_that_misses_two_changes_of_the_key_is_not_locked_out() {
     let mut net = founded(Admit::File, Some(KEY));
     net.kill(2);

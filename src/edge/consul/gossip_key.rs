@@ -146,8 +146,9 @@ impl GossipKey {
             warnings.extend(inherited.supersedes(encrypt).then(|| {
                 format!(
                     "encrypt is ignored, because the primary key in {} has superseded it: give that key to new servers \
-                     and clients",
-                    ring_path.display()
+                     and clients; if encrypt is the right key after all, move that file and {} away",
+                    ring_path.display(),
+                    own.join(INHERITED).display()
                 )
             }));
         }

@@ -76,6 +76,17 @@ fn the_ring_supersedes_only_the_encrypt_of_the_first_start() {
 }
 
 #[test]
+fn the_warning_names_the_way_back_to_a_superseded_encrypt() {
+    for flags in [SERVER, CLIENT] {
+        let volume = Volume::of_consul(flags);
+        let (_, warning) = volume.start(LATER).unwrap();
+        let named = warning.split(' ').filter(|word| word.starts_with('/'));
+        named.for_each(|path| fs::remove_file(path).unwrap());
+        assert_eq!(volume.start(LATER).unwrap(), (LATER, String::new()), "{warning}");
+    }
+}
+
+#[test]
 fn a_directory_in_use_keeps_its_key_and_warns_if_the_ring_differs() {
     for (flags, encrypt, wanted) in [
         (SERVER, RETIRED, RETIRED),

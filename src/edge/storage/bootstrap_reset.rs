@@ -11,8 +11,8 @@ use crate::base::encoding;
 use crate::edge::storage::files::{SERVER_ID_FILE, read_start};
 use crate::server::io::{Job, Work};
 
-/// Maximum number of bytes read, which is more than any index needs.
-const FILE_BYTES_MAX: u64 = 64;
+/// Maximum number of bytes read, which is more than the indexes of many resets need.
+const FILE_BYTES_MAX: u64 = 4096;
 
 const NAME: &str = "acl-bootstrap-reset";
 
@@ -71,7 +71,9 @@ fn index_in(path: &Path) -> Result<Option<u64>, String> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         Err(error) => return Err(format!("the server's user cannot read it (os error {})", os_code(&error))),
     };
-    let index = encoding::read(&bytes).ok().and_then(|text| text.trim().parse().ok()).filter(|index| *index > 0);
+    // Consul deletes a used file, so its guide appends the index.
+    let last_line = |text: &str| text.trim().lines().last()?.trim().parse::<u64>().ok();
+    let index = encoding::read(&bytes).ok().and_then(|text| last_line(&text)).filter(|index| *index > 0);
     index.map(Some).ok_or_else(|| "it must contain only the reset index".to_owned())
 }
 
@@ -96,6 +98,8 @@ mod tests {
             ("15", Some(15)),
             (" 15\n", Some(15)),
             ("\u{feff}15\r\n", Some(15)),
+            ("7\n15\n\n", Some(15)),
+            ("15\nx\n", None),
             ("0", None),
             ("", None),
             ("-1", None),

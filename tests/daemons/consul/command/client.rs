@@ -104,7 +104,8 @@ fn a_backup_job_saves_a_snapshot_that_rebuilds_a_container() {
     assert_eq!(restored.out, "Restored snapshot\n", "{restored:?}");
     assert_eq!(run(&new, "kv get app/a").ok(), "kept\n");
     let way_back = restored.err.split_once("holdfast operator ").unwrap().1.trim_end().replace("--", "-");
-    run(&new, &way_back).ok();
+    let taken_back = run(&new, &way_back);
+    assert_eq!((taken_back.status, taken_back.out.as_str()), (Some(0), "Restored snapshot\n"), "{taken_back:?}");
     assert_eq!(run(&new, "kv get app/a").ok(), "replaced\n");
 
     let of_consul = first.folder().join("consul.snap");

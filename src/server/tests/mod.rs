@@ -26,4 +26,3 @@ mod routes;
 mod sessions;
 mod stored_secrets;
 mod variables;
-mod wakeups;

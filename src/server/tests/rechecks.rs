@@ -1,5 +1,7 @@
 //! Tests that monitors, parked queries and the connections of replaced hosts end when they lose their permission.
 
+mod wakeups;
+
 use super::rig::{Rig, START, node_id, query_options, registration, settings};
 use crate::api::ProvenNode;
 use crate::base::id::ConnId;

@@ -1,6 +1,12 @@
 //! The indexes of prefixes after deletions, and the deletion of a prefix beside writers.
 
 use super::*;
+use crate::api::auth::access::permission_keys;
+
+/// Returns the keys that a list of `prefix` watches for a caller.
+fn keys_of_list(world: &World, token: &str, prefix: &str) -> Vec<WatchKey> {
+    [vec![WatchKey::kv_under(prefix), WatchKey::all_kv()], permission_keys(token, &world.state, &world.ctx)].concat()
+}
 
 fn index_of(world: &mut World, token: &str, prefix: &str) -> u64 {
     world.call_as(token, "Holdfast.KVList", &[("Prefix", text(prefix))]).body::<KvReadResponse>().meta.index
@@ -46,7 +52,7 @@ fn a_wait_for_an_unused_folder_ends_with_a_visible_write_beside_it() {
         assert_eq!(index_of(&mut world, token, "config/web/"), seen);
         let fields = [("Prefix", text("config/web/")), ("MinQueryIndex", number(seen))];
         let CallResult::Park(park) = world.call_as(token, "Holdfast.KVList", &fields) else { panic!() };
-        assert_eq!(park.keys, [WatchKey::kv_under(watched), WatchKey::all_kv()]);
+        assert_eq!(park.keys, keys_of_list(&world, token, watched));
     }
     let deleted = churn(&mut world, "config/web/a");
     churn(&mut world, "config/db/a");
@@ -76,7 +82,7 @@ fn hidden_deletions_neither_move_nor_end_a_list() {
     churn(&mut world, "a/hidden");
     let fields = [("Prefix", text("a/")), ("MinQueryIndex", number(seen))];
     let CallResult::Park(park) = world.call_as(&token, "Holdfast.KVList", &fields) else { panic!() };
-    assert_eq!(park.keys, [WatchKey::kv_under("a/"), WatchKey::all_kv()]);
+    assert_eq!(park.keys, keys_of_list(&world, &token, "a/"));
     assert_eq!(index_of(&mut world, &token, "a/"), seen);
     (0..300).for_each(|nth| _ = churn(&mut world, &format!("b/{nth:04000}")));
     assert_eq!(index_of(&mut world, &token, "b/"), index_of(&mut world, &token, "c/"));

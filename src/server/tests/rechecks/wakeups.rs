@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::rig::{Rig, START, query_options, settings};
 use crate::api::event::RESUBSCRIBE;
 use crate::base::id::ConnId;
 use crate::base::metric::Id;
 use crate::consensus::Notice;
 use crate::server::calls::run::run_job;
 use crate::server::io::Input;
+use crate::server::tests::rig::{Rig, START, query_options, settings};
 use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclPolicyLink, AclRole, AclRoleLink, AclToken};
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ConsulAuthMethod};

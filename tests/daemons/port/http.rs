@@ -345,7 +345,8 @@ fn a_snapshot_is_saved_and_restored() {
     }
     client.peer.write(b"0\r\n\r\n");
     let response = client.response();
-    assert_eq!((response.status, response.body.len()), (200, 0), "{}", response.text());
+    assert_eq!((response.status, &response.json()["Warnings"]), (200, &json!([])), "{}", response.text());
+    assert!(std::fs::exists(response.json()["Backup"]["File"].as_str().unwrap()).unwrap());
     assert_eq!(client.get("/v1/var/kept").json()["Items"]["k"], "before");
     // A restore blocks other restores, but no longer once its client disconnects during the upload.
     let mut gone = HttpClient::dial(daemon.http);

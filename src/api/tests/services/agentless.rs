@@ -8,9 +8,9 @@ use crate::state::service::Instance;
 use crate::state::snapshot;
 use crate::wire::body::agentless::BatchRequest;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::entry::Command;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
 use crate::wire::entry::service::InstanceDetails;
+use crate::wire::entry::{Command, CommandTag};
 use crate::wire::http::HttpRequest;
 
 impl World {
@@ -377,7 +377,7 @@ fn a_restore_brings_the_node_back_and_older_builds_get_no_snapshot() {
     let mut world = World::new();
     world.change_catalog("register", rds(json!({ "Service": { "Service": "db" } })));
     let saved = world.state.clone();
-    assert!(saved.newest_command() >= world.written[0].tag());
+    assert!(saved.newest_command() >= CommandTag::CatalogRegister as u64);
     world.change_catalog("deregister", rds(json!({})));
     world.restore(&saved);
     assert_eq!(world.shown_on_rds(&["db"]), ["192.0.2.9 passing"]);

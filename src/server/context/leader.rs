@@ -19,6 +19,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) has_lapsed: bool,
     /// Whether the encryption and signing keys for this leadership are loaded.
     has_keys: bool,
+    /// The keys of a restored snapshot that this leader has yet to load, and the time at which it serves without them.
+    awaited_keys: Option<(Vec<String>, Instant)>,
     /// The progress of this leadership with `acl.initial_token_file`.
     pub(in crate::server) initial_token: InitialToken,
     /// Whether this server's state differs from that of the others, so that it no longer serves anything.
@@ -108,6 +110,23 @@ impl Leader {
     /// Keeps this leader from serving until its keys and the initial token have been checked.
     pub(in crate::server) fn prepare_to_serve(&mut self) {
         (self.has_keys, self.initial_token) = (false, InitialToken::Unchecked);
+    }
+
+    /// Keeps this leader from serving until it has these keys, or until that time.
+    pub(in crate::server) fn await_keys(&mut self, key_ids: Vec<String>, until: Instant) {
+        self.prepare_to_serve();
+        self.awaited_keys = Some((key_ids, until));
+    }
+
+    /// Returns whether that wait goes on. `has` says whether a key is loaded.
+    pub(in crate::server) fn awaits_keys(&mut self, now: Instant, has: impl Fn(&str) -> bool) -> bool {
+        self.awaited_keys.take_if(|(key_ids, until)| *until <= now || key_ids.iter().all(|key_id| has(key_id)));
+        self.awaited_keys.is_some()
+    }
+
+    /// Ends that wait if its time is up, and returns whether it has.
+    pub(in crate::server) fn gives_up_keys(&mut self, now: Instant) -> bool {
+        self.awaited_keys.take_if(|(_, until)| *until <= now).is_some() && self.lacks_keys()
     }
 
     /// Notes that the keys are loaded. Returns whether this leadership was waiting for them.

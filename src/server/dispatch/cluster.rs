@@ -221,7 +221,11 @@ impl Server {
 
     /// Starts serving as leader once the keys are loaded. Held calls are served then, so that no caller has to retry.
     pub(super) fn begin_to_serve(&mut self, now: Instant) {
-        if self.ctx.cipher.is_none() || self.awaits_initial_token() || !self.leader.on_keys() {
+        let Some(cipher) = &self.ctx.cipher else { return };
+        if self.leader.awaits_keys(now, |key_id| cipher.has(key_id))
+            || self.awaits_initial_token()
+            || !self.leader.on_keys()
+        {
             return;
         }
         self.ctx.is_leader = self.leader.serves();

@@ -62,6 +62,9 @@ impl Server {
         self.status.note_certificates(&stats.certificates);
         self.health.observations.on_process(now, stats);
         self.restores.check_backup(now);
+        if self.leader.gives_up_keys(now) {
+            self.begin_to_serve(now);
+        }
         if let Some(enrolled) = &mut self.enrolled {
             enrolled.scan_enrolments(context!(self, now));
         }

@@ -1,6 +1,7 @@
 //! Drives snapshot restores, and performs the actions that they request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::Level;
 
@@ -20,6 +21,9 @@ use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
 use crate::wire::entry::{Command, CommandTag};
 use crate::wire::methods::{self, RpcMethod};
+
+/// Time for which calls wait for the keys of a restored snapshot, which are on the disk already.
+const KEYS_WAIT: Duration = Duration::from_secs(2);
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
@@ -97,7 +101,7 @@ impl Server {
 
     fn on_restored(&mut self, now: Instant, result: &RestoreResult<Restored>) {
         match result {
-            Ok(Restored { index, warnings, .. }) => {
+            Ok(Restored { index, warnings, new_keys, .. }) => {
                 self.outputs.metrics.count(Id::SnapshotRestored);
                 let nodes = self.current_state.load().node_count();
                 self.outputs.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
@@ -108,6 +112,9 @@ impl Server {
                 self.tasks.heartbeat_expiry.heartbeats.clear_all();
                 self.tasks.liveness.clock.on_restore(now, self.current_state.load().agents().len());
                 if self.ctx.is_leader {
+                    if !new_keys.is_empty() {
+                        self.leader.await_keys(new_keys.clone(), now + KEYS_WAIT);
+                    }
                     self.begin_to_lead(now);
                     self.renew_initial_token(now);
                 }
@@ -122,7 +129,9 @@ impl Server {
     /// Sends the result of a restore on the stream that delivered the archive.
     fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Restored>) {
         let message = match result {
-            Ok(Restored { index, warnings, backup }) => snapshot::restored(&self.own_ctx(), index.0, warnings, backup),
+            Ok(Restored { index, warnings, backup, .. }) => {
+                snapshot::restored(&self.own_ctx(), index.0, warnings, backup)
+            }
             Err((code, text)) => stream_error::response(code, &text),
         };
         self.with_streams(now, |streams, cx| streams.send_last(cx, caller, message.into()));

@@ -62,6 +62,8 @@ pub(in crate::server) struct Restored {
     /// The harm that it may have done, for the log and the caller.
     pub(in crate::server) warnings: Vec<String>,
     pub(in crate::server) backup: Option<SnapshotBeforeRestore>,
+    /// IDs of the keys that the snapshot has brought, and that its data needs.
+    pub(in crate::server) new_keys: Vec<String>,
 }
 
 /// The caller's choices.
@@ -117,6 +119,8 @@ struct Writing {
     sha256: [u8; 32],
     memory_bytes: u64,
     plan: Plan,
+    /// IDs of the keys that the snapshot has brought.
+    new_keys: Vec<String>,
     backup: Option<SnapshotBeforeRestore>,
     begun: bool,
     /// Bytes of `state` that have been proposed.
@@ -337,6 +341,7 @@ impl Restores {
             freed_bytes: 0,
             sha256,
             memory_bytes,
+            new_keys: plan.carried.iter().map(|(key_id, _)| key_id.clone()).collect(),
             plan,
             backup: None,
             begun: false,
@@ -460,7 +465,9 @@ impl Restores {
             }
             Resolution::Applied { index, .. } if ending => {
                 let (warnings, backup) = (writing.plan.warnings(state), writing.backup.take());
-                self.end(Ok(Restored { index, warnings, backup }));
+                let mut new_keys = std::mem::take(&mut writing.new_keys);
+                new_keys.retain(|key_id| state.is_key_used(key_id));
+                self.end(Ok(Restored { index, warnings, backup, new_keys }));
             }
             Resolution::Applied { .. } => self.write(),
             Resolution::Unknown if ending => {

@@ -131,8 +131,7 @@ fn a_file_that_opens_with_the_configured_token_lacks_its_digest_and_still_brings
         fs::write(&key_file, secret).unwrap();
         run(&new, "new-root", &format!("{} --keyring {}", restore(file), key_file.display()));
         let root = new_root.with_token("root");
-        // The leader loads the snapshot's keys just after the restore.
-        eventually("the value", || (root.get("kv/kept?raw").text() == "value").then_some(()));
+        assert_eq!(root.get("kv/kept?raw").text(), "value");
         assert_eq!(root.get("acl/token/self").json()["SecretID"], "root");
     }
 }

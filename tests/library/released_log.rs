@@ -45,6 +45,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-108", 108),
     ("command-111", 111),
     ("1ce9abb", 111),
+    ("command-116", 116),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -21,7 +21,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
 
 /// Returns a command that `holdfast` runs in its caller's place, as env(1) and flock(1) do.
 ///
-/// It keeps what the caller has passed, such as `3<file`, `<(command)` or systemd's sockets. Only a process that has
+/// The command keeps what the caller has passed, such as `3<file`, `<(command)` or sockets. Only a process that has
 /// never opened a Raft log may use this; everything else that it opens is close-on-exec.
 pub(crate) fn callers_command(program: impl AsRef<OsStr>) -> Command {
     Command::new(program)

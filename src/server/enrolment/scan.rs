@@ -20,7 +20,7 @@ struct Overdue {
     unused: usize,
 }
 
-/// What a step has found of revoked machines.
+/// The remains of revoked machines that a step has found.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::server) struct Leftovers {
     /// IDs of the nodes to remove.

@@ -204,8 +204,9 @@ impl Worlds {
         try_all(seeds, self.of, run, |report| sum.add(&report.into()));
         sum.print("here");
         // The worlds are not empty. A few of them may be, by chance.
-        let is_busy =
-            sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.incarnations > 10 && sum.reigns > 3;
+        // Worlds with logins have no event streams.
+        let has_events = sum.documents > 20 || (self.of)(0).has_logins;
+        let is_busy = sum.answered > 500 && sum.entries > 100 && has_events && sum.incarnations > 10 && sum.reigns > 3;
         assert!(is_busy || sum.seeds < 20);
         let mut so_far = SO_FAR.lock().unwrap();
         so_far.add(&sum);

@@ -150,7 +150,9 @@ fn a_snapshot_takes_the_place_of_the_state() {
     }
     let time = world.state.time_unix_nanos();
     let applied = world.apply(last.clone());
-    let everything = Touched { everything: true, ..Touched::default() };
+    let mut names = vec![WatchKey::namesakes(), WatchKey::trouble()];
+    names.sort();
+    let everything = Touched { everything: true, names, ..Touched::default() };
     assert_eq!((applied.result, applied.touched, applied.events), (ApplyResult::Done, everything, SmallVec::new()));
     let state = &world.state;
     let index = before.len() as u64 + 4;

@@ -1,15 +1,53 @@
-//! Parses hosts and origins as they appear in URLs and in Host and Origin headers.
+//! Splits URLs, and parses hosts and origins as they appear in URLs and in Host and Origin headers.
 //!
 //! Names are never resolved. Source: RFC 3986 section 3.2, RFC 6454 section 6, RFC 9110 section 7.2.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
+use oxiri::{Iri, IriRef};
+
 use super::ascii::split_at_last_byte;
 use super::secret::quoted;
 
 /// The longest name of a host, bytes (RFC 1035 section 2.3.4, with the root's dot).
 const MAX_NAME_BYTES: usize = 254;
+
+/// The parts of `SCHEME://AUTHORITY...`, as written. It has no `Debug`, because they may be secret.
+pub(crate) struct UrlParts<'a> {
+    pub(crate) scheme: &'a str,
+    /// The credentials, the host and the port.
+    pub(crate) authority: &'a str,
+    /// The path, the query and the fragment.
+    pub(crate) rest: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    /// Splits a URL. Only the scheme is validated, because Go's programs send `{`, `|` or a lone `%` as they are.
+    pub(crate) fn of(text: &'a str) -> Option<UrlParts<'a>> {
+        let url = IriRef::parse_unchecked(text);
+        let (scheme, after) = text.split_at(url.scheme()?.len());
+        let (authority, rest) = after.strip_prefix("://")?.split_at(url.authority()?.len());
+        Iri::parse(&text[..=scheme.len()]).is_ok().then_some(UrlParts { scheme, authority, rest })
+    }
+
+    /// Whether the scheme is `https` or `http`, in any letter case.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_http(&self) -> bool {
+        self.is_https() || self.scheme.eq_ignore_ascii_case("http")
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn is_https(&self) -> bool {
+        self.scheme.eq_ignore_ascii_case("https")
+    }
+}
+
+/// Splits an authority into its credentials, and its host with the port. A password may contain `@`.
+#[cfg(feature = "server")]
+pub(crate) fn split_credentials(authority: &str) -> (Option<&str>, &str) {
+    authority.rsplit_once('@').map_or((None, authority), |(credentials, host)| (Some(credentials), host))
+}
 
 /// A host name or IP address. Letter case and a trailing dot in names are not significant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,13 +179,9 @@ pub struct Origin {
 impl Origin {
     /// Parses `https://a.example:8443`. Returns `None` for anything else, including `null`, which any page can send.
     pub fn parse(text: &str) -> Option<Origin> {
-        let (scheme, rest) = text.split_once("://")?;
-        let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
-        if !scheme.starts_with(|c: char| c.is_ascii_alphabetic()) || !scheme.bytes().all(known) {
-            return None;
-        }
-        let scheme = scheme.to_ascii_lowercase();
-        let (host, port) = Host::parse_with_port(rest)?;
+        let url = UrlParts::of(text).filter(|url| url.rest.is_empty())?;
+        let scheme = url.scheme.to_ascii_lowercase();
+        let (host, port) = Host::parse_with_port(url.authority)?;
         let port = port.or(default_port(&scheme));
         Some(Origin { scheme, host, port })
     }
@@ -180,11 +214,7 @@ pub enum TrustedOrigin {
 impl TrustedOrigin {
     /// Reads `https://a.example:8443` or `a.example`.
     pub fn parse(text: &str) -> Option<TrustedOrigin> {
-        if text.contains("://") {
-            Origin::parse(text).map(TrustedOrigin::Page)
-        } else {
-            Host::parse(text).map(TrustedOrigin::Name)
-        }
+        Origin::parse(text).map(TrustedOrigin::Page).or_else(|| Host::parse(text).map(TrustedOrigin::Name))
     }
 
     /// The host.

@@ -12,6 +12,7 @@ use std::mem::MaybeUninit;
 use httparse::Status;
 
 use crate::base::ascii::split_at_byte;
+use crate::base::host::UrlParts;
 
 use self::grammar::{WHITESPACE, is_chunk_extension, is_field_line};
 
@@ -160,9 +161,7 @@ pub(crate) fn split_authority(target: &str) -> Option<(&str, &str)> {
     if target.starts_with('/') {
         return None;
     }
-    let (scheme, rest) = target.split_once("://")?;
-    let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
-    is_http.then(|| rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())))
+    UrlParts::of(target).filter(UrlParts::is_http).map(|url| (url.authority, url.rest))
 }
 
 /// Whether a request line consists of three parts and ends in a well-formed version, supported or not.

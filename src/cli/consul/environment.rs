@@ -58,7 +58,7 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
     let auth = lookup("CONSUL_HTTP_AUTH").map(with_colon).or(url.credentials).map(|bytes| STANDARD.encode(bytes));
     Ok(Consul {
         tls: url.is_https.then(|| tls(&lookup, &url.host.to_string())).transpose()?,
-        prefix: url.target.split('?').next().unwrap_or_default().trim_end_matches('/').to_owned(),
+        prefix: url.path.trim_end_matches('/').to_owned(),
         authority: url.authority,
         auth: auth.unwrap_or_default(),
         origin: lookup("CONSUL_HTTP_ADDR").map_or("the built-in default", |_| "CONSUL_HTTP_ADDR"),

@@ -19,6 +19,7 @@ use serde_json::json;
 
 use self::stand_in::StandIn;
 use self::upstream::Upstream;
+use crate::base::host::UrlParts;
 use crate::cli::args::{Global, UiArgs};
 use crate::cli::connection::Connection;
 use crate::cli::output;
@@ -116,11 +117,10 @@ fn find(context: &Context, servers: &Client) -> Result<Page, Failure> {
     let process = servers.invoke(methods::HoldfastHealth, &GenericRequest { query: context.query() });
     let Some(relay) = process.ok().and_then(|process| process.relay) else { return server_page(context, servers) };
     let url = output::clean(&relay.ui);
-    let Some((scheme, rest)) = url.split_once("://") else {
+    let Some(url) = UrlParts::of(&url) else {
         return Err(Failure::Other("the web page of this relay is switched off: see listen.ui".to_owned()));
     };
-    let address = rest.split('/').next().unwrap_or_default().to_owned();
-    Ok(Page { address, speaks_tls: scheme == "https", is_of_relay: true })
+    Ok(Page { address: url.authority.to_owned(), speaks_tls: url.is_https(), is_of_relay: true })
 }
 
 fn members(servers: &Client, query: QueryOptions) -> Result<ServerMembersResponse, client::Error> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::base::ascii::percent_encoded;
+use crate::base::host::{UrlParts, split_credentials};
 use crate::base::service::{CHECK_TIME_MAX, CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
 use crate::config::node::url::CheckUrl;
 use crate::config::{check_headers, check_tcp_target, tls_server_name};
@@ -72,10 +73,9 @@ fn dialled(target: &str) -> String {
 
 /// Like [`dialled`], for a URL. Also encodes the spaces and the bytes beyond ASCII that follow its host.
 fn usual_url(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
-    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (user, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-    format!("{scheme}://{user}{}", dialled(&[host, &percent_encoded(target.as_bytes())].concat()))
+    let Some(UrlParts { scheme, authority, rest }) = UrlParts::of(url) else { return url.to_owned() };
+    let (user, host) = authority.split_at(authority.len() - split_credentials(authority).1.len());
+    format!("{scheme}://{user}{}", dialled(&[host, &percent_encoded(rest.as_bytes())].concat()))
 }
 
 /// Reads a check. Its ID is empty if it has none.

@@ -93,6 +93,6 @@ impl Request {
         // Host comes first (RFC 9110 section 7.2).
         headers.sort_by_key(|(name, _)| !name.eq_ignore_ascii_case("host"));
         let lines: String = headers.into_iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]).collect();
-        format!("{method} {} HTTP/1.1\r\n{lines}\r\n{body}", self.url.target).into_bytes()
+        format!("{method} {}{} HTTP/1.1\r\n{lines}\r\n{body}", self.url.path, self.url.query).into_bytes()
     }
 }

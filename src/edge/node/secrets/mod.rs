@@ -74,7 +74,7 @@ impl Secrets {
             self.add(&STANDARD.encode(credentials));
             self.add_credentials(credentials);
         }
-        self.add_values(url.target.split_once('?').map_or("", |(_, query)| query).split('&'));
+        self.add_values(url.query.strip_prefix('?').unwrap_or_default().split('&'));
     }
 
     /// Returns the text without the secrets, in any of the encodings of [`views`]. If it `is_cut`, it may end within one.

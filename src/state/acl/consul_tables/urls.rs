@@ -17,7 +17,8 @@ use crate::wire::entry::CommandTag;
 /// The fields of a method's configuration that may have its URL, in lower case.
 const URL_FIELDS: [&str; 2] = ["jwksurl", "oidcdiscoveryurl"];
 
-/// Returns a URL without its secrets. Log commands depend on the result, so it must never change.
+/// Returns a URL without its secrets. Log commands depend on the result, so it must never change, not even with a
+/// new version of a library.
 pub(crate) fn public_url(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default();
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));

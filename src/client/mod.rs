@@ -77,6 +77,8 @@ use crate::wire::msgpack::Msg;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::clock::boot_now;
 #[cfg(feature = "server")]
+pub(crate) use crate::client::transport::http;
+#[cfg(feature = "server")]
 pub(crate) use crate::client::transport::pool::{connect, connect_to_first};
 #[cfg(feature = "server")]
 pub(crate) use crate::client::transport::socket::Channel;

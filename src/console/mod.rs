@@ -1,4 +1,4 @@
-//! The parts that all commands share: exit statuses, errors, the context of a run, output formatting and an HTTP client.
+//! The parts that all commands share: exit statuses, errors, the context of a run, output formatting and HTTP requests.
 
 pub(crate) mod output;
 pub(crate) mod web;

@@ -1,16 +1,14 @@
 //! The HTTP ports to which `holdfast ui --serve` forwards, and the connections to them.
 
-use std::io::{self, Read, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::cli::server::tag;
 use crate::cli::web::describe_error;
 use crate::cli::{Failure, output};
-use crate::client::{self, Channel, TlsSettings};
+use crate::client::{self, Channel, TlsSettings, http};
 use crate::wire::body::status::ServerMembersResponse;
 use crate::wire::class::client::HandshakeFault;
-use crate::wire::http::response::Head;
 
 /// The time that one server has to accept a connection, including the handshake.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -82,18 +80,11 @@ impl Upstream {
     pub(super) fn check(&self) -> Result<(), Failure> {
         let (mut channel, address) = self.connect().map_err(unusable)?;
         channel.set_deadline(Instant::now() + CHECK_LIMIT);
-        let request = format!("GET /ui/ HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-        let mut received = Vec::new();
-        let sent = channel.write_all(request.as_bytes()).and_then(|()| channel.flush());
-        // A server that rejects the connection has said why, even if the write has failed.
-        let ended = (&mut channel).take(CHECK_BYTES_MAX).read_to_end(&mut received).and(sent);
-        match Head::parse(&received).ok().flatten().map(|head| head.status) {
-            Some(200) => Ok(()),
-            Some(status) => Err(Failure::Other(format!("{address} has no web page (status {status}): see listen.ui"))),
-            None => {
-                let error = ended.err().unwrap_or_else(|| io::Error::other("the answer is not HTTP"));
-                Err(unusable(format!("{address}: {}", describe_error(&error))))
-            }
+        let request = http::request_head("GET", "/ui/", &address, &[]);
+        match http::exchange(channel, request.as_bytes(), CHECK_BYTES_MAX).map(|response| response.status()) {
+            Ok(200) => Ok(()),
+            Ok(status) => Err(Failure::Other(format!("{address} has no web page (status {status}): see listen.ui"))),
+            Err(error) => Err(unusable(format!("{address}: {}", describe_error(&error)))),
         }
     }
 }

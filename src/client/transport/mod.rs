@@ -1,7 +1,9 @@
-//! Connections to servers: sockets, yamux, single calls and the connection pool.
+//! Connections to servers: sockets, yamux, single calls, the connection pool and HTTP.
 
 pub(super) mod call;
 mod deadline;
+#[cfg(feature = "server")]
+pub(crate) mod http;
 pub(super) mod link;
 mod mux_link;
 pub(super) mod pool;

@@ -69,9 +69,9 @@ impl Head {
         if let Framing::Bytes(length) = self.framing { Some(length) } else { None }
     }
 
-    /// Whether the body comes in chunks.
-    pub(crate) fn is_chunked(self) -> bool {
-        self.framing == Framing::Chunked
+    /// Returns the decoder of the body, if that comes in chunks.
+    pub(crate) fn chunks(self) -> Option<ChunkedBody> {
+        (self.framing == Framing::Chunked).then(lenient_chunks)
     }
 
     /// Returns the received bytes after the head, with their framing.
@@ -144,9 +144,13 @@ fn framing_of(fields: &[u8]) -> Result<Framing, &'static str> {
     }
 }
 
+fn lenient_chunks() -> ChunkedBody {
+    ChunkedBody { is_lenient: true, ..ChunkedBody::default() }
+}
+
 /// Returns the data of a chunked body up to its first fault, and whether the body is complete (section 7.1).
 fn join_chunks(bytes: &[u8]) -> (Vec<u8>, bool) {
-    let (mut chunks, mut body) = (ChunkedBody { is_lenient: true, ..ChunkedBody::default() }, Vec::new());
+    let (mut chunks, mut body) = (lenient_chunks(), Vec::new());
     let is_complete = chunks.take(bytes, &mut body, usize::MAX).is_ok() && chunks.is_done();
     (body, is_complete)
 }

@@ -28,4 +28,5 @@ def start_floor(stack: ExitStack, model: rig.Process, path: str) -> rig.Process:
     response.write_bytes(response_of(model, path))
     environment = {"GODEBUG": "asyncpreemptoff=1", "GOGC": "off"}
     process.start([build(stack, "floor"), str(process.port), response], env=environment)
-    return process.await_log("listening")
+    process.await_log("listening")
+    return process

@@ -15,7 +15,6 @@ import re
 import resource
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
@@ -23,9 +22,13 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, Self
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "python"))
+import launcher
+from launcher import Failed, Program, until
 
 # As the packaged unit sets it.
 os.environ["GLIBC_TUNABLES"] = "glibc.malloc.tcache_count=127"
@@ -81,10 +84,6 @@ class Refused(Exception):
     """A server answered a call with an error."""
 
 
-class Failed(SystemExit):
-    """A command failed or a wait timed out. Unless it is caught, it ends the script with its message."""
-
-
 def prepare(features: str = "") -> None:
     """Builds the programs as packages are built, unless BIN is set, and sets up this process for running them."""
     if not os.environ.get("BIN"):
@@ -119,33 +118,11 @@ def is_wanted(row: str) -> bool:
 
 
 def reserve_port(stack: ExitStack) -> int:
-    """Returns a port that stays reserved until `stack` is closed, also while its program restarts.
-
-    A socket that is bound but does not listen keeps Linux from handing out the port. A program that sets SO_REUSEADDR
-    can still listen on it.
-    """
-    holder = stack.enter_context(socket.socket())
-    for port in range(BASE, 65536) if BASE else [0]:
-        with suppress(OSError):
-            holder.bind(("127.0.0.1", port))
-            # Set only after `bind`, which would otherwise accept a port that is already reserved.
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            return holder.getsockname()[1]
-    sys.exit(f"no free port from {BASE} upwards: set BASE")
+    return launcher.reserve_port(stack, BASE)
 
 
 def new_folder(stack: ExitStack) -> Path:
     return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ.get("WORK"))))
-
-
-def until(what: str, is_so: Callable[[], Any], seconds: float = 60, pause: float = 0.05) -> Any:
-    """Waits until `is_so` returns something true, and returns that."""
-    deadline = time.monotonic() + seconds
-    while not (found := is_so()):
-        if time.monotonic() > deadline:
-            raise Failed(f"not within {seconds} s: {what}")
-        time.sleep(pause)
-    return found
 
 
 def retry(action: Callable[[], Any], seconds: float) -> Any:
@@ -212,35 +189,18 @@ def certificates(folder: Path) -> str:
     return "http = true\n" + "".join(f'{key} = "{folder}/{stem}.pem"\n' for key, stem in files.items())
 
 
-class Process:
+class Process(Program):
     """A program that listens on `port`, usually for HTTP, and perhaps for RPC, until `stack` is closed."""
 
     def __init__(self, stack: ExitStack, name: str, tls: bool = False) -> None:
-        self.stack, self.name, self.tls, self.folder = stack, name, tls, new_folder(stack)
+        self.stack, self.tls, self.folder = stack, tls, new_folder(stack)
         self.port, self.rpc_port, self.token = reserve_port(stack), 0, ""
-        self.log = self.folder / "log"
-        self.log.touch()
+        super().__init__(name, self.folder / "log")
 
     def start(self, command: Sequence[str | Path], group: bool = False, **options: Any) -> None:
-        """Starts the program, or starts it again after its end. With `group`, signals also reach its children."""
         if not hasattr(self, "child"):
             self.stack.callback(self.stop)
-        self.is_group = group
-        with self.log.open("a") as log:
-            self.child = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=group, **options
-            )
-
-    def send_signal(self, number: int) -> None:
-        if not self.is_group:
-            self.child.send_signal(number)
-        elif self.child.poll() is None:
-            os.killpg(self.child.pid, number)
-
-    def stop(self, number: int = signal.SIGKILL, seconds: float = 600) -> None:
-        child = self.child
-        self.send_signal(number)
-        until(f"{self.name} exits", lambda: child.poll() is not None, seconds, 0.005)
+        super().start(command, group, **options)
 
     def pause(self, seconds: float) -> None:
         self.send_signal(signal.SIGSTOP)
@@ -249,17 +209,6 @@ class Process:
 
     def log_lines(self) -> list[str]:
         return self.log.read_text().splitlines()
-
-    def await_log(self, pattern: str, seconds: float = 60) -> Self:
-        """Waits for a line of the log, precisely enough to time a start."""
-
-        def is_logged() -> object:
-            if self.child.poll() is not None:
-                raise Failed(f"{self.name} did not start:\n{self.log.read_text()}")
-            return re.search(pattern, self.log.read_text(), re.MULTILINE)
-
-        until(f"{self.name} logs {pattern}", is_logged, seconds, 0.005)
-        return self
 
     def await_answer(self, method: str, path: str, body: object = None, seconds: float = 60) -> Any:
         """Repeats a request until it succeeds."""

@@ -14,7 +14,8 @@ import time
 
 import psutil
 import psycopg2
-from network import HOST, IS_ISOLATED, Proxy, reserve_port
+from launcher import reserve_port
+from network import HOST, IS_ISOLATED, Proxy
 from resolver import Resolver
 
 SCOPE = 'main'

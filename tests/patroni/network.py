@@ -1,4 +1,4 @@
-"""Loopback ports, proxies that can drop traffic, and waits with a deadline."""
+"""A network with only loopback, and proxies that can drop traffic."""
 import contextlib
 import os
 import socket
@@ -18,27 +18,6 @@ def isolate() -> None:
     enter = ['unshare', *user, '--net', '--mount', 'sh', '-c', 'ip link set lo up && exec "$@"', 'sh']
     if not IS_ISOLATED and subprocess.run([*enter, 'true']).returncode == 0:
         os.execvpe(enter[0], [*enter, sys.executable, *sys.argv], os.environ | {'HOLDFAST_PATRONI_ISOLATED': '1'})
-
-
-def eventually(what, look, within=90):
-    """Waits until `look` returns something true, and returns it."""
-    end = time.monotonic() + within
-    while not (found := look()):
-        assert time.monotonic() < end, f'not within {within} s: {what}'
-        time.sleep(0.1)
-    return found
-
-
-def reserve_port(cleanup):
-    """Returns a port that stays reserved until `cleanup` closes, also while its program restarts.
-
-    A socket that is bound but does not listen keeps Linux from handing out the port. A program that sets SO_REUSEADDR
-    can still listen on it.
-    """
-    holder = cleanup.enter_context(socket.socket())
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind((HOST, 0))
-    return holder.getsockname()[1]
 
 
 class Connection:

@@ -15,8 +15,10 @@ import tempfile
 import time
 import traceback
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / 'python'))
+from launcher import until
 from machines import PRIMARY, RENEWED, SCOPE, TIMES, Account, Machine, postgres_programs
-from network import IS_ISOLATED, eventually, isolate
+from network import IS_ISOLATED, isolate
 from resolver import Psql
 from servers import Cluster
 
@@ -36,7 +38,7 @@ class Scenario:
         machines = [Machine(f'db{nth}', f'127.0.0.1{nth}', self.cluster, account, self.is_cut) for nth in (1, 2)]
         for machine in machines:
             machine.start()
-        eventually('a primary', lambda: any(machine.wrote_since(0) for machine in machines))
+        until('a primary', lambda: any(machine.wrote_since(0) for machine in machines))
         self.replica, self.primary = sorted(machines, key=lambda machine: len(machine.writes))
         self.until_replicated()
 
@@ -48,16 +50,16 @@ class Scenario:
             leader = self.cluster.leader()
             # Successive faults hit different moments of Patroni's cycle.
             time.sleep(TIMES['loop_wait'] * (0.9 + nth * 0.37) % TIMES['loop_wait'])
-            leader.process.send_signal(fault)
+            leader.child.send_signal(fault)
             if fault != signal.SIGSTOP:
-                leader.process.wait(60)
+                leader.child.wait(60)
             self.cluster.leader(without=leader)
             self.until_renewed()
             if fault == signal.SIGSTOP:
-                leader.process.send_signal(signal.SIGCONT)
+                leader.child.send_signal(signal.SIGCONT)
             else:
-                leader.start()
-            eventually('a healthy cluster', self.cluster.is_healthy)
+                leader.launch()
+            until('a healthy cluster', self.cluster.is_healthy)
         self.until_renewed()
         assert self.cluster.entry(LEADER_KEY) == held, 'the leader key has changed'
         assert self.primary.refusals == refusals, 'the primary refused a write'
@@ -67,16 +69,16 @@ class Scenario:
                 f'errors_in_patroni_logs={self.errors() - errors}')
 
     def psql_finds_the_primary_by_name(self) -> None:
-        eventually('the name of the primary', lambda: self.primary.resolver.first([self.primary.address], 0))
+        until('the name of the primary', lambda: self.primary.resolver.first([self.primary.address], 0))
         self.psql = Psql(f'{postgres_programs()}/psql', PRIMARY, self.primary.address, self.folder)
         self.cleanup.callback(self.psql.stop.set)
-        assert eventually('psql', lambda: self.psql.reached_since(0))[0] == str(self.primary.postgres), self.psql.runs
+        assert until('psql', lambda: self.psql.reached_since(0))[0] == str(self.primary.postgres), self.psql.runs
 
     def patronictl_switches_over(self):
         began, session = time.monotonic(), self.cluster.entry(LEADER_KEY)['Session']
         self.primary.patronictl('switchover', '--force', '--candidate', self.replica.name)
         self.primary, self.replica = self.replica, self.primary
-        eventually('the candidate takes writes', lambda: self.primary.wrote_since(began))
+        until('the candidate takes writes', lambda: self.primary.wrote_since(began))
         assert self.cluster.entry(LEADER_KEY)['Session'] != session
         assert self.replica.logged('Leader key released'), 'the old primary did not delete the leader key'
         self.until_replicated()
@@ -87,7 +89,7 @@ class Scenario:
 
     def psql_follows_the_switchover(self) -> str:
         registered, port = self.primary.registered_as_primary(0), str(self.primary.postgres)
-        reached = eventually('a late run of psql', lambda: self.psql.reached_since(registered + 2))
+        reached = until('a late run of psql', lambda: self.psql.reached_since(registered + 2))
         self.psql.stop.set()
         assert set(reached) == {port}, f'2 s after the registration of port {port}, psql reached {reached}'
         first = next(began for began, result in self.psql.runs if began >= registered and result == port)
@@ -103,8 +105,8 @@ class Scenario:
         self.until_renewed()
         self.cluster.cut_off(old.relay)
         cut, refusals = time.monotonic(), old.refusals
-        first = eventually('the replica takes writes', lambda: new.wrote_since(cut))[0]
-        eventually('the old primary refuses writes', lambda: old.refusals > refusals)
+        first = until('the replica takes writes', lambda: new.wrote_since(cut))[0]
+        until('the old primary refuses writes', lambda: old.refusals > refusals)
         last = old.writes[-1]
         figures = f'after the cut: last_old_write={last[1] - cut:.1f}s first_new_write={first[0] - cut:.1f}s'
         assert last[1] < first[0], f'two primaries {figures}'
@@ -116,7 +118,7 @@ class Scenario:
         held = self.cluster.entry(LEADER_KEY)
         assert not self.member(self.replica), 'the member key has outlived its session'
         self.cluster.reconnect()
-        eventually('a new member key', lambda: self.member(self.replica))
+        until('a new member key', lambda: self.member(self.replica))
         self.until_renewed()
         assert self.cluster.entry(LEADER_KEY) == held, 'the leader key has changed'
 
@@ -131,9 +133,9 @@ class Scenario:
 
     def a_crash_with_the_leader_never_leaves_two_addresses(self) -> str:
         old, new, leader, began = self.primary, self.replica, self.cluster.leader(), time.time()
-        eventually('the name of the primary', lambda: new.resolver.first([old.address], began))
-        old.relay.process.kill()
-        leader.process.kill()
+        until('the name of the primary', lambda: new.resolver.first([old.address], began))
+        old.relay.child.kill()
+        leader.child.kill()
         crash = time.time()
         old.stop()
         self.until_dns_names(new, new, crash)
@@ -145,8 +147,8 @@ class Scenario:
 
     def until_dns_names(self, primary: Machine, asker: Machine, since: float) -> float:
         """Returns the time from a primary's registration until a machine's DNS has only its address."""
-        registered = eventually('the registration', lambda: primary.registered_as_primary(since))
-        delay = eventually('the new address', lambda: asker.resolver.first([primary.address], registered)) - registered
+        registered = until('the registration', lambda: primary.registered_as_primary(since))
+        delay = until('the new address', lambda: asker.resolver.first([primary.address], registered)) - registered
         assert delay < 2, f'the DNS of {asker.name} followed after {delay:.1f} s'
         return delay
 
@@ -168,12 +170,12 @@ class Scenario:
             # Only a switchover is graceful.
             return self.primary.logged('demoting self') > self.primary.logged('demoting self (graceful)')
         wanted = self.primary.logged(RENEWED) + 2
-        eventually('a renewal', lambda: self.primary.logged(RENEWED) >= wanted or is_demoted())
+        until('a renewal', lambda: self.primary.logged(RENEWED) >= wanted or is_demoted())
         assert not is_demoted(), 'the primary was demoted'
 
     def until_replicated(self):
-        eventually('the replica follows', lambda: self.replica.follows(self.primary))
-        eventually('the replica says so', lambda: self.member(self.replica).get('replication_state') == 'streaming')
+        until('the replica follows', lambda: self.replica.follows(self.primary))
+        until('the replica says so', lambda: self.member(self.replica).get('replication_state') == 'streaming')
 
 
 STEPS = [

@@ -1,12 +1,11 @@
 """Three holdfast servers with ACLs, and relays to them."""
 import json
-import os
-import subprocess
 import urllib.error
 import urllib.request
 
 import psutil
-from network import HOST, IS_ISOLATED, Proxy, eventually, reserve_port
+from launcher import HOLDFASTD, Program, reserve_port, until
+from network import HOST, IS_ISOLATED, Proxy
 
 # Proxies named in the environment must not get loopback requests.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -21,36 +20,33 @@ def request(port, method, path, body=None, token=''):
         return json.loads(response.read() or 'null')
 
 
-class Daemon:
+class Daemon(Program):
     """A holdfastd that keeps its ports across restarts."""
 
     def __init__(self, name, folder, cleanup):
-        self.name, self.folder, self.cleanup = name, folder, cleanup
+        super().__init__(name, folder / f'{name}.log')
         self.rpc, self.http, self.consul = (reserve_port(cleanup) for _ in range(3))
         self.dns = (HOST, reserve_port(cleanup))
         self.config = folder / f'{name}.toml'
-        self.process = None
+        cleanup.enter_context(self)
 
     def configure(self, lines):
         self.config.write_text(f'name = "{self.name}"\n{lines}\n[listen]\nrpc = "{HOST}:{self.rpc}"\n'
                                f'http = "{HOST}:{self.http}"\nconsul = "{HOST}:{self.consul}"\n'
                                f'dns = "{self.dns[0]}:{self.dns[1]}"\n')
 
-    def start(self):
-        with open(self.folder / f'{self.name}.log', 'ab') as log:
-            self.process = subprocess.Popen([os.environ['HOLDFASTD'], '-c', self.config], stdout=log, stderr=log)
-        self.cleanup.callback(self.process.wait)
-        self.cleanup.callback(self.process.kill)
+    def launch(self):
+        self.start([HOLDFASTD, '-c', self.config])
 
     def connections(self):
         """Returns the local and the remote port of each connection."""
         # A listing can miss a socket while others are opened and closed, so there are two.
-        listed = [one for _ in range(2) for one in psutil.Process(self.process.pid).net_connections('tcp4')]
+        listed = [one for _ in range(2) for one in psutil.Process(self.child.pid).net_connections('tcp4')]
         return {(one.laddr.port, one.raddr.port) for one in listed if one.raddr}
 
     def leader(self):
         """Returns the address of the leader that this process knows, or None."""
-        assert self.process.poll() is None, f'{self.name} has ended'
+        assert self.child.poll() is None, f'{self.name} has ended'
         try:
             return request(self.http, 'GET', '/v1/status/leader')
         except OSError:
@@ -71,9 +67,9 @@ class Cluster:
             server.configure(f'data_dir = "{folder / server.name}"\n[advertise]\nrpc = "{address}"\n'
                              f'[acl]\nenabled = true\n[limits]\nmemory = "64MiB"\n'
                              f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(list(self.servers))}')
-            server.start()
+            server.launch()
         self.token = ''
-        eventually('a healthy cluster', self.is_healthy)
+        until('a healthy cluster', self.is_healthy)
         self.token = self.api('PUT', '/v1/acl/bootstrap')['SecretID']
 
     def is_cut(self, connection):
@@ -107,7 +103,7 @@ class Cluster:
         def agreed():
             named = {self.servers.get(one.leader()) for one in self.servers.values() if one is not without}
             return len(named) == 1 and without not in named and named.pop()
-        return eventually('a leader', agreed)
+        return until('a leader', agreed)
 
     def api(self, method, path, body=None):
         return request(self.leader().http, method, path, body, self.token)
@@ -148,6 +144,6 @@ class Cluster:
             relay.dns = (address, 53)
         relay.configure(f'role = "relay"\n[relay]\nservers = {json.dumps(list(self.servers))}\ntoken_file = "{token}"'
                         f'\n[dns]\ntoken_file = "{token}"\n[node]\nenabled = true\nstate_dir = "{self.folder / name}"')
-        relay.start()
-        eventually(f'{name} knows the leader', relay.leader)
+        relay.launch()
+        until(f'{name} knows the leader', relay.leader)
         return relay

@@ -6,15 +6,11 @@ it does with Nomad, the rest must be refused with a status that says so. Every w
 
 import inspect
 import json
-import os
 import queue
-import re
-import subprocess
-import tempfile
-import threading
 import time
 import unittest
 
+import launcher
 import nomad
 from nomad.api import exceptions
 
@@ -22,43 +18,17 @@ MISSING = "cccccccc-0000-4000-8000-00000000000c"
 CALLED = set()
 
 
-class Daemon:
+class Daemon(launcher.Daemon):
     """A holdfastd with a data folder of its own."""
 
     def __init__(self, config=""):
-        self.folder = tempfile.TemporaryDirectory()
-        path = os.path.join(self.folder.name, "holdfastd.toml")
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(f'data_dir = "{self.folder.name}/data"\n{config}\n')
-        self.process = subprocess.Popen(
-            [os.environ["HOLDFASTD"], "-c", path, "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0"],
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        self.ready = threading.Event()
-        self.http = None
-        self.lines = []
-        threading.Thread(target=self.read, daemon=True).start()
-        if not self.ready.wait(20):
-            raise RuntimeError("holdfastd did not start:\n" + "".join(self.lines))
-
-    def read(self):
-        for line in self.process.stderr:
-            self.lines.append(line)
-            found = re.search(r"listening.* http=(\S+)", line)
-            if found:
-                self.http = found.group(1)
-            if "serving requests" in line:
-                self.ready.set()
+        super().__init__()
+        self.serve(f'data_dir = "{self.folder}/data"\n{config}\n')
+        self.await_log("serving requests")
 
     def client(self, token=None):
         host, port = self.http.rsplit(":", 1)
         return nomad.Nomad(host=host, port=int(port), timeout=10, token=token)
-
-    def stop(self):
-        self.process.kill()
-        self.process.wait()
-        self.folder.cleanup()
 
 
 def groups(client):

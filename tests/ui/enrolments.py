@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from browser import Browser
-from servers import Server, answer, eventually
+from launcher import HOLDFASTD, Program
+from servers import Server, answer
 
-DAEMON = os.environ.get('HOLDFASTD', 'holdfastd')
 MARKUP = '<img src=x>'
 # Answers the two lists in place of the server. The rows lack the fields that version 0.1.1 does not send.
 MANY = '''const rows = Array.from({length: 10000}, (_, n) => ({
@@ -34,7 +34,7 @@ def free_address() -> str:
 def holdfast(home: Path, *line: str, profile: str = 'admin') -> str:
     """Runs a command with a profile in `home`, and returns its output."""
     environment = {'PATH': os.environ['PATH'], 'HOME': str(home), 'HOLDFAST_PROFILE': str(home / f'{profile}.json')}
-    command = [DAEMON.removesuffix('d'), *line]
+    command = [HOLDFASTD.removesuffix('d'), *line]
     ran = subprocess.run(command, env=environment, cwd=home, capture_output=True, text=True, timeout=120, check=False)
     assert ran.returncode == 0, ran.stderr
     return ran.stdout.strip()
@@ -46,17 +46,15 @@ def own_cluster(page: Browser) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix='holdfast-ui-cluster-') as folder:
         home = Path(folder)
         holdfast(home, 'init', '--name', 'hf1', '--advertise', free_address(), '--dir', f'{home}/hf1')
-        with open(home / 'log', 'wb') as log:
-            process = subprocess.Popen([DAEMON, '-c', f'{home}/hf1/holdfastd.toml'], stdout=log, stderr=log)
-        try:
-            eventually('the server', lambda: 'certificate renewed' in (home / 'log').read_text(encoding='utf-8'))
+        with Program('hf1', home / 'log') as server:
+            server.start([HOLDFASTD, '-c', home / 'hf1/holdfastd.toml'])
+            server.await_log('certificate renewed')
             page.devtools('Security.setIgnoreCertificateErrors', ignore=True)
-            yield home
-        finally:
-            page.open('about:blank')
-            page.devtools('Security.setIgnoreCertificateErrors', ignore=False)
-            process.kill()
-            process.wait()
+            try:
+                yield home
+            finally:
+                page.open('about:blank')
+                page.devtools('Security.setIgnoreCertificateErrors', ignore=False)
 
 
 def open_as(page: Browser, home: Path, profile: str) -> None:

@@ -20,7 +20,7 @@ def heaviest_clients(page: Browser, _: Server) -> list[str]:
         leader.put('large', {'a': 'v' * 60_000})
         for _nth in range(200):
             leader.api('GET', '/v1/var/large')
-        last.process.kill()
+        last.child.kill()
         page.until(FIRST, 'calls', 'Variables.Read\t200')
         page.until(FIRST, 'bytes', f'127.0.0.1\t{MARKUP}')
         page.see(f'Without the server {last.rpc}')

@@ -3,11 +3,10 @@ import contextlib
 import json
 import os
 import re
-import shutil
-import subprocess
-import tempfile
-import time
+import signal
 import urllib.request
+
+from launcher import Daemon, until
 
 
 def answer(path, *codes):
@@ -15,58 +14,27 @@ def answer(path, *codes):
     return rf'{re.escape(path)}\S* - Failed to load resource: .* status of ({"|".join(map(str, codes))})\b'
 
 
-def eventually(what, look, within=90):
-    """Waits until `look` returns something true, and returns it."""
-    end = time.monotonic() + within
-    while not (found := look()):
-        assert time.monotonic() < end, f'never came true: {what}'
-        time.sleep(0.05)
-    return found
-
-
-class Server:
+class Server(Daemon):
     """A holdfastd and its HTTP API. A `member` of a cluster of three is given as its name and the addresses to join."""
 
     def __init__(self, acl=False, addresses=('127.0.0.1:0', '127.0.0.1:0'), member=None, consul=False, settings=''):
-        self.folder = tempfile.mkdtemp(prefix='holdfast-ui-server-')
-        config = os.path.join(self.folder, 'holdfastd.toml')
-        with open(config, 'w', encoding='utf-8') as file:
-            file.write(f'[acl]\nenabled = {str(acl).lower()}\n{settings}')
-            # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
-            file.write('[heartbeat]\nmin_ttl = "1h"\n')
-            if consul:
-                file.write('[listen]\nconsul = "127.0.0.1:0"\n')
-            if member:
-                file.write(f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(member[1])}\n')
-                file.write('[rpc]\nhold_timeout = "2s"\n')
-        mode = ['--name', member[0], '--data-dir', os.path.join(self.folder, 'data')] if member else ['--dev']
-        self.log = os.path.join(self.folder, 'log')
-        with open(self.log, 'wb') as log:
-            options = [*mode, '-c', config, '--rpc', addresses[0], '--http', addresses[1]]
-            program = os.environ.get('HOLDFASTD', 'holdfastd')
-            self.process = subprocess.Popen([program, *options], stdout=log, stderr=log)
-        self.rpc, self.http = self.said(r'listening: rpc=(\S+) http=(\S+)').groups()
-        self.consul_http = self.said(r'listening: .*consul=(\S+)')[1] if consul else ''
+        super().__init__()
+        config = f'[acl]\nenabled = {str(acl).lower()}\n{settings}'
+        # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
+        config += '[heartbeat]\nmin_ttl = "1h"\n'
+        if consul:
+            config += '[listen]\nconsul = "127.0.0.1:0"\n'
+        if member:
+            config += f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(member[1])}\n[rpc]\nhold_timeout = "2s"\n'
+        mode = ['--name', member[0], '--data-dir', self.folder / 'data'] if member else ['--dev']
+        self.serve(config, *mode, rpc=addresses[0], http=addresses[1])
+        self.consul_http = self.await_log(r'listening: .*consul=(\S+)')[1] if consul else ''
         self.token = ''
         if member:
             return
-        self.said('perform: ready')
+        self.await_log('perform: ready')
         if acl:
             self.token = self.api('PUT', '/v1/acl/bootstrap')['SecretID']
-
-    def said(self, pattern):
-        """Waits for a line of the log."""
-        with open(self.log, encoding='utf-8') as file:
-            text = ''
-            while True:
-                text += file.read()
-                found = re.search(pattern, text)
-                if found:
-                    return found
-                if self.process.poll() is not None:
-                    raise RuntimeError(f'holdfastd has ended: {text}')
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    self.process.wait(0.05)
 
     def api(self, method, path, body=None):
         """One request; its JSON."""
@@ -109,12 +77,6 @@ class Server:
         finally:
             page.begin('')
 
-    def stop(self):
-        """Ends it."""
-        self.process.terminate()
-        self.process.wait()
-        shutil.rmtree(self.folder, ignore_errors=True)
-
 
 @contextlib.contextmanager
 def cluster(consul=False):
@@ -124,7 +86,7 @@ def cluster(consul=False):
         for name in ('s1', 's2', 's3'):
             servers.append(Server(acl=True, member=(name, [one.rpc for one in servers]), consul=consul))
         for one in servers:
-            eventually('a leader', one.is_ready)
+            until('a leader', one.is_ready)
         token = servers[0].api('PUT', '/v1/acl/bootstrap')['SecretID']
         for one in servers:
             one.token = token
@@ -132,5 +94,4 @@ def cluster(consul=False):
         yield sorted(servers, key=lambda one: one.rpc != leader)
     finally:
         for one in servers:
-            one.process.kill()
-            one.stop()
+            one.stop(signal.SIGKILL)

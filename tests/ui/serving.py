@@ -9,8 +9,9 @@ from pathlib import Path
 
 import accessibility
 from browser import Browser
-from enrolments import DAEMON, free_address, holdfast, own_cluster
-from servers import Server, answer, eventually
+from enrolments import free_address, holdfast, own_cluster
+from launcher import HOLDFASTD, Program, until
+from servers import Server, answer
 
 LIVE = 'return document.querySelector("#link").textContent === "Live"'
 ASK = '''window.offers = []; window.asking = new BroadcastChannel('holdfast-stand-in');
@@ -23,10 +24,10 @@ def served(page: Browser, home: Path, profile: str = 'admin', *options: str) -> 
     """Runs `holdfast ui --serve` with a profile, and yields its link."""
     environment = {'PATH': os.environ['PATH'], 'HOME': str(home), 'HOLDFAST_PROFILE': str(home / f'{profile}.json')}
     with open(home / 'link', 'wb') as link, open(home / 'remarks', 'wb') as remarks:
-        command = [DAEMON.removesuffix('d'), 'ui', '--serve', *options]
+        command = [HOLDFASTD.removesuffix('d'), 'ui', '--serve', *options]
         process = subprocess.Popen(command, env=environment, stdout=link, stderr=remarks)
     try:
-        eventually('the link', lambda: process.poll() is not None or 'Ctrl-C' in (home / 'remarks').read_text())
+        until('the link', lambda: process.poll() is not None or 'Ctrl-C' in (home / 'remarks').read_text())
         assert process.poll() is None, (home / 'remarks').read_text()
         yield (home / 'link').read_text().strip()
     finally:
@@ -157,14 +158,13 @@ def leader_dies_during_a_save(page: Browser, _: Server) -> list[str]:
         for name in 'hf2', 'hf3':
             token = holdfast(home, 'join-token', '--server')
             holdfast(home, 'join', token, '--name', name, '--advertise', free_address(), '--dir', f'{home}/{name}')
-            line = [DAEMON, '-c', f'{home}/{name}/holdfastd.toml']
-            process = stack.enter_context(subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
-            stack.callback(process.kill)
+            server = stack.enter_context(Program(name, home / f'{name}.log'))
+            server.start([HOLDFASTD, '-c', home / name / 'holdfastd.toml'])
 
         def voters() -> list[dict]:
             return [one for one in json.loads(holdfast(home, 'server', 'members', '--json')) if one['voter']]
 
-        eventually('three voters', lambda: len(voters()) == 3)
+        until('three voters', lambda: len(voters()) == 3)
         holdfast(home, 'var', 'put', 'app/db', 'user=first', 'host=db-1')
         page.open(stack.enter_context(served(page, home)))
         page.element('#who', 'profile')

@@ -1,12 +1,12 @@
 """Browser tests of nodes that are still ready although their agent is silent or stopped."""
 import contextlib
-import os
 import subprocess
 from collections.abc import Iterator
 
 import accessibility
 from browser import Browser
-from servers import Server, eventually
+from launcher import Daemon, until
+from servers import Server
 
 STATES = """return [...document.querySelectorAll('.v-space .v-row')]
     .map(row => `${row.querySelector('.c-name').innerText} ${row.querySelector('.c-state').innerText}`).join()"""
@@ -23,17 +23,11 @@ def statuses(server: Server) -> dict[str, str]:
 @contextlib.contextmanager
 def agent(server: Server, name: str) -> Iterator[subprocess.Popen[bytes]]:
     """Runs an agent, and yields its process once its node is ready."""
-    config = os.path.join(server.folder, f'{name}.toml')
-    with open(config, 'w', encoding='utf-8') as file:
-        file.write(f"role = 'relay'\nname = '{name}'\nrelay.servers = ['{server.rpc}']\n")
-        file.write(f"node.enabled = true\nnode.state_dir = '{os.path.join(server.folder, name)}'\n")
-    line = [os.environ.get('HOLDFASTD', 'holdfastd'), '-c', config, '--rpc', '127.0.0.1:0', '--http', '127.0.0.1:0']
-    with subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            eventually(name, lambda: statuses(server).get(name) == 'ready')
-            yield process
-        finally:
-            process.kill()
+    with Daemon(name) as relay:
+        relay.serve(f"role = 'relay'\nname = '{name}'\nrelay.servers = ['{server.rpc}']\n"
+                    f"node.enabled = true\nnode.state_dir = '{server.folder / name}'\n")
+        until(name, lambda: statuses(server).get(name) == 'ready')
+        yield relay.child
 
 
 def silent_nodes(page: Browser, _: Server) -> None:

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 import rpc
 import services
 from browser import Browser
-from servers import Server, answer, cluster, eventually
+from launcher import until
+from servers import Server, answer, cluster
 
 NARROW = '''namespace "default" { variables { path "other/*" { capabilities = ["read", "list"] } } }'''
 # What only current and complete data justifies.
@@ -86,7 +87,7 @@ def expect(page: Browser, word: str, states: set[str], text: str, forbidden: str
         return shown if is_settled and said == word and text in shown else ''
 
     try:
-        shown = eventually('a state', look)
+        shown = until('a state', look)
     except AssertionError:
         raise AssertionError(f'not {word}, {states}, {text!r}, but {page.run(PANELS)}: {page.text()}') from None
     claim = forbidden and re.search(forbidden, re.sub(r'\tHealthy\t', '', shown), re.MULTILINE)
@@ -151,14 +152,14 @@ def every_state(page: Browser, _: Server) -> list[str]:
             expect(page, 'Live', {'live'}, 'healthy')
         for sent, word, state in ((signal.SIGSTOP, 'No leader', 'stale'), (signal.SIGCONT, 'Live', 'live')):
             for one in (leader, last):
-                one.process.send_signal(sent)
+                one.child.send_signal(sent)
             expect(page, word, {state}, 'healthy', 'was healthy' if state == 'live' else CLAIMS)
         # A server that freezes keeps its connections open.
         for sent, word in ((signal.SIGSTOP, 'No answer yet'), (signal.SIGCONT, 'Live')):
-            follower.process.send_signal(sent)
+            follower.child.send_signal(sent)
             expect(page, word, {'live'}, 'healthy')
-        leader.process.kill()
-        last.process.kill()
+        leader.child.kill()
+        last.child.kill()
         expect(page, 'No leader', {'stale'}, 'was healthy', CLAIMS)
         sign_in_without_leader(page, follower, secret)
         for view in tour(page, views):
@@ -166,7 +167,7 @@ def every_state(page: Browser, _: Server) -> list[str]:
             expect(page, 'No leader', {state}, view.data, CLAIMS)
             assert note in page.text() and 'knows no leader' in page.text()
 
-        follower.process.kill()
+        follower.child.kill()
         expect(page, 'Not connected', {'stale'}, views[-1].data, CLAIMS)
         for _view in tour(page, views):
             expect(page, 'Not connected', {'stale', 'failed'}, 'does not answer', f'{CLAIMS}|{NUMBERS}')

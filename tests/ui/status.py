@@ -3,7 +3,8 @@ import contextlib
 import socket
 
 import rpc
-from servers import answer, cluster, eventually
+from launcher import until
+from servers import answer, cluster
 
 VERDICT = 'return document.querySelector(".verdict").textContent'
 ROW = '[...document.querySelectorAll("tbody tr")].find(row => row.innerText.includes(arguments[0]))?.innerText'
@@ -49,7 +50,7 @@ def servers_down(page, _):
         narrow = leader.token_with('narrow', 'namespace "default" { policy = "read" }')
         leader.open(page, '/ui/')
         page.see('Healthy')
-        last.process.kill()
+        last.child.kill()
         page.until(f'return {ROW}?.includes("failed")', last.rpc)
         row = page.run(f'return {ROW}', last.rpc)
         assert row.endswith('not stable'), row
@@ -58,8 +59,8 @@ def servers_down(page, _):
         page.see('The health of the cluster is unknown')
         leader.open(page, f'/ui/access/token/{narrow["AccessorID"]}')
         page.see('Permissions')
-        follower.process.kill()
-        eventually('no leader', lambda: leader.api('GET', '/v1/holdfast/health')['Status'] == 'unavailable')
+        follower.child.kill()
+        until('no leader', lambda: leader.api('GET', '/v1/holdfast/health')['Status'] == 'unavailable')
         page.click('button', 'Check')
         page.see('Manage tokens and policies')
         verdicts = page.run('return document.querySelector(".check-token tbody").innerText')

@@ -3,7 +3,8 @@ import accessibility
 import rpc
 from browser import Browser
 from history import items
-from servers import Server, answer, eventually
+from launcher import until
+from servers import Server, answer
 from service_health import CRITICAL, MARKS, PASSING, check
 from services import SECRET, instance, publish, row_has, with_node
 from unsaved import edit, rules
@@ -82,7 +83,7 @@ def drained_node(page: Browser, _: Server) -> None:
         page.click('.chip', 'Draining')
         page.see('0 of 1 node')
         server.api('PUT', f'/v1/node/{node}/drain', {'DrainSpec': {'Deadline': 0}})
-        eventually('the end', lambda: not server.api('GET', f'/v1/node/{node}')['Drain'])
+        until('the end', lambda: not server.api('GET', f'/v1/node/{node}')['Drain'])
         page.element('.v-row', 'drained')
         page.ask('POST', '/refresh', {})
         page.element('.v-row', 'drained')

@@ -176,7 +176,8 @@ class HoldfastSite(Site):
             simulator = Agent(self.lan, f"simulator{nth}")
             simulator.command = [sys.executable, rig.ROOT / "tests/bench/simulated_agents.py", json.dumps(settings)]
             simulator.launch()
-            self.simulators.append(simulator.await_log("^{.*\n"))
+            simulator.await_log("^{.*\n")
+            self.simulators.append(simulator)
 
     def reports(self, since: float = 0) -> list[list[dict[str, Any]]]:
         """Returns the reports of each simulator from this time on."""

@@ -363,6 +363,10 @@ impl State {
             Command::RestoreScoped { end, min_index, scope, cluster } => {
                 self.finish_scoped_restore(at, end, *min_index, *scope, cluster)
             }
+            Command::AclDeletionsRecord => {
+                self.acl.deletions.start(at.index);
+                Applied::default()
+            }
             Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
             Command::IndexSkip { min_index } => {
                 let applied = self.raise_index(at, *min_index);

@@ -163,6 +163,7 @@ impl State {
         min_index: u64,
     ) -> Result<State, String> {
         let mut state = State { index: Index(1), time_unix_nanos: unix_nanos, ..State::new() };
+        state.acl.deletions.start(state.index);
         let at = EntryPosition { index: state.index, time_unix_nanos: unix_nanos, date_unix_nanos: unix_nanos };
         match state.take_over(at, snapshot, min_index, Scope::All, cluster).result {
             ApplyResult::Refused(why) => Err(why),

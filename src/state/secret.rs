@@ -140,7 +140,7 @@ impl SecretIndex {
 }
 
 /// Returns the key of a stored text in the index, which is the same for a secret and for its digest.
-fn key_of(stored: &str) -> u128 {
+pub(super) fn key_of(stored: &str) -> u128 {
     let digits = stored.get(1..=HASH_BYTES).filter(|_| is_digest(stored));
     digits.and_then(|digits| u128::from_str_radix(digits, 16).ok()).unwrap_or_else(|| Presented::new(stored).key())
 }

@@ -111,6 +111,7 @@ pub(super) mod tag {
     pub(in crate::state) const POLICY_MIGRATION: u64 = 37;
     pub(in crate::state) const REBUILDS: u64 = 38;
     pub(in crate::state) const CONSUL_URLS: u64 = 39;
+    pub(in crate::state) const ACL_DELETIONS: u64 = 40;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

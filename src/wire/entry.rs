@@ -711,6 +711,9 @@ commands! {
     },
     /// Moves the secrets in the URLs of stored auth methods into copies. Proposed by the leader.
     116 "ConsulACLRequestType" ConsulUrlsProtect,
+    /// From this entry on, the state records which policies, roles, tokens, auth methods and binding rules are deleted,
+    /// and a later snapshot of a lost cluster brings none of them back. Proposed by the leader before a rebuild.
+    117 "RestoreRequestType" AclDeletionsRecord,
 }
 
 impl Command {

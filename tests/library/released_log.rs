@@ -46,6 +46,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-111", 111),
     ("1ce9abb", 111),
     ("command-116", 116),
+    ("command-117", 117),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -46,7 +46,7 @@ impl Server {
         }
         let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
-        let has_command = self.peers.check_all_support(&state, CommandTag::RestoreScoped as u64).is_ok();
+        let has_command = self.peers.check_all_support(&state, CommandTag::AclDeletionsRecord as u64).is_ok();
         let (wall, cipher) = (self.ctx.wall, cipher.as_deref());
         let target = Target { state: &state, wall, clocks_disagree, cipher, leader: &name, has_command };
         self.restores.on_unpacked(id, run, result, &target);

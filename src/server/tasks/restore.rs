@@ -426,6 +426,7 @@ impl Restores {
         let mut commands = Vec::new();
         if !writing.begun {
             writing.begun = true;
+            commands.extend(writing.plan.first_command());
             commands.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: writing.state.len() as u64 }));
         }
         while writing.in_flight + commands.len() < IN_FLIGHT && writing.offset < writing.state.len() {

@@ -6,6 +6,7 @@ mod blocks;
 mod capabilities;
 pub(crate) mod consul;
 pub(crate) mod consul_tables;
+pub(super) mod deletions;
 pub(super) mod hashes;
 mod keys;
 mod merge;

@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::acl::consul_tables::ConsulTables;
+use crate::state::acl::deletions::Deletions;
 use crate::state::acl::migration::Migration;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
@@ -41,6 +42,7 @@ pub(in crate::state) struct AclTables {
     pub(in crate::state) one_time: OneTimeTokens,
     pub(super) consul: ConsulTables,
     pub(super) migration: Migration,
+    pub(in crate::state) deletions: Deletions,
 }
 
 impl Default for AclTables {
@@ -58,6 +60,7 @@ impl Default for AclTables {
             one_time,
             consul,
             migration,
+            deletions: Deletions::default(),
         }
     }
 }
@@ -254,6 +257,7 @@ impl AclTables {
                 continue;
             }
             if let Some(token) = self.remove_token(at.index, accessor_id) {
+                self.deletions.note(at.index, &*token);
                 events.push(Event::of_token(events::ACL_TOKEN_DELETED, &token));
             }
         }
@@ -276,6 +280,7 @@ impl AclTables {
 
     pub(in crate::state) fn delete_policies(&mut self, at: EntryPosition, names: &[String]) -> Applied {
         let removed = names.iter().filter_map(|name| self.policies.remove(at.index, name));
+        let removed = removed.inspect(|policy| self.deletions.note(at.index, &**policy));
         changed_if_any(removed.map(|policy| Event::of_policy(events::ACL_POLICY_DELETED, &policy)).collect())
     }
 
@@ -303,7 +308,9 @@ impl AclTables {
     }
 
     pub(in crate::state) fn delete_roles(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
-        changed_roles(ids.iter().filter(|id| self.remove_role(at.index, id).is_some()))
+        let removed: Vec<_> = ids.iter().filter_map(|id| self.remove_role(at.index, id)).collect();
+        removed.iter().for_each(|role| self.deletions.note(at.index, &**role));
+        changed_roles(removed.iter().map(|role| &role.id))
     }
 
     /// Panics unless the secondary indexes match the tables.

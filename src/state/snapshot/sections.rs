@@ -80,6 +80,7 @@ sections! {
     acl::migration::SECTION,
     restore::rebuilds::SECTION => rebuilds,
     acl::consul_tables::urls::SECTION,
+    acl::deletions::SECTION,
 }
 
 // Checks the list at compile time.

@@ -32,7 +32,7 @@ impl World {
 }
 
 fn rebuilt_from(saved: &State) -> World {
-    let mut world = World::default();
+    let mut world = World::of([Command::AclDeletionsRecord]);
     world.restore_scoped(saved, Scope::All, LOST);
     world
 }
@@ -80,6 +80,59 @@ fn later_snapshots_bring_their_changes_except_where_the_rebuilt_cluster_has_made
         assert_eq!(Vec::from_iter(new.state.policies_from("").map(|it| &*it.body.rules)), ["# own", rules]);
         new.apply(delete(&[hired]));
     }
+}
+
+#[test]
+fn objects_that_were_made_again_and_deleted_do_not_return() {
+    let of_consul = |id: &str| {
+        let (accessor_id, secret_id) = (format!("consul-{id}"), "of Consul".to_owned());
+        consul(ConsulAclChanges {
+            policies: vec![ConsulPolicy { id: id.to_owned(), name: "name".to_owned(), ..Default::default() }],
+            tokens: vec![ConsulToken { accessor_id, secret_id, ..Default::default() }],
+            ..Default::default()
+        })
+    };
+    let objects = |id: &str| {
+        let token = upsert(&[AclToken { secret_id: "same".to_owned(), ..token(id) }]);
+        let role = Command::AclUpsertRoles { roles: vec![role(&format!("role-{id}"), "name")] };
+        [token, role, policy("name", "# 1"), method("ci", &format!("login-{id}")), of_consul(id)]
+    };
+    let mut lost = World::of([tokens(&["first"])]);
+    let by_init = World { state: State::rebuilt_from(lost.state.clone(), LOST, START, 1 << 40).unwrap() };
+    let rebuilt = [rebuilt_from(&lost.state), by_init];
+    lost.write_all(objects("theirs").into_iter().chain([tokens(&["second"])]));
+    for mut new in rebuilt {
+        new.write_all(objects("ours"));
+        let (deleted_policies, deleted_tokens) = (owned(&["ours"]), owned(&["consul-ours"]));
+        new.write_all([
+            delete(&["ours"]),
+            Command::AclDeleteRoles { ids: owned(&["role-ours"]) },
+            Command::AclDeletePolicies { names: owned(&["name"]) },
+            delete_methods(&["ci"]),
+            consul(ConsulAclChanges { deleted_policies, deleted_tokens, ..Default::default() }),
+        ]);
+        // The record outlasts a restore of the cluster's own snapshot.
+        new.restore_scoped(&new.state.for_archive(), Scope::Data, "");
+        new.restore_scoped(&lost.state, Scope::DataAndLaterAcls, LOST);
+        let (state, tables) = (&new.state, new.state.consul_acl());
+        assert_eq!(Vec::from_iter(state.tokens_from("").map(|it| &*it.body.accessor_id)), ["first", "second"]);
+        assert!(state.role_by_name("name").is_none() && !state.has_policies());
+        assert!(tables.policy_by_name("name").is_none());
+        assert_eq!([tables.methods().len(), tables.binding_rules().count(), tables.views_from("").count()], [0; 3]);
+    }
+}
+
+#[test]
+fn after_more_deletions_than_are_recorded_a_later_snapshot_adds_nothing() {
+    let mut lost = World::of([tokens(&["kept", "left"])]);
+    let mut new = rebuilt_from(&lost.state);
+    lost.write_all([tokens(&["0"]), delete(&["left"])]);
+    let many: Vec<_> = (0..=16_384).map(|n| n.to_string()).collect();
+    let many: Vec<_> = many.iter().map(String::as_str).collect();
+    new.write_all([tokens(&many), delete(&many)]);
+    assert!(bytes(&new.state).len() < 10_000);
+    new.restore_scoped(&lost.state, Scope::DataAndLaterAcls, LOST);
+    assert_eq!(Vec::from_iter(new.state.tokens_from("").map(|it| &*it.body.accessor_id)), ["kept"]);
 }
 
 #[test]

@@ -191,6 +191,7 @@ pub fn entries() -> Vec<Entry> {
     rebuilds(&mut log);
     replaced_recovery_key(&mut log);
     protected_urls(&mut log);
+    recorded_deletions(&mut log);
     log.entries
 }
 
@@ -1449,4 +1450,28 @@ fn protected_urls(log: &mut Log) {
     log.push(Command::ConsulUrlsProtect);
     log.push(Command::ConsulProtectedWrite { changes: changes("new", "https://i/", "copy"), must_exist: None });
     log.push(Command::ConsulAuthWrite { changes: changes("replaced", "https://i/", ""), must_exist: None });
+}
+
+/// Deletes a policy and a token that the lost cluster of [`rebuilds`] has too. Its later snapshot brings only another policy.
+fn recorded_deletions(log: &mut Log) {
+    let policy = |name: &str| Command::AclUpsertPolicies {
+        policies: vec![decoded(AclPolicy { name: name.into(), ..Default::default() })],
+    };
+    let token = |id: &str| Command::AclUpsertTokens {
+        tokens: vec![decoded(AclToken { accessor_id: id.into(), secret_id: "again".into(), ..Default::default() })],
+    };
+    let mut lost = Log { state: log.state.clone(), entries: log.entries.clone(), ..*log };
+    for command in [policy("again"), policy("brought"), token("theirs")] {
+        lost.push(command);
+    }
+    log.push(Command::AclDeletionsRecord);
+    log.push(policy("again"));
+    log.push(token("ours"));
+    log.push(Command::AclDeletePolicies { names: names(&["again"]) });
+    log.push(Command::AclDeleteTokens { accessor_ids: names(&["ours"]) });
+    let saved = snapshot_bytes(&lost.state);
+    let end = RestoreEnd { id: 117, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 117, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 117, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreScoped { end, min_index: 0, scope: Scope::DataAndLaterAcls, cluster: "lost".into() });
 }

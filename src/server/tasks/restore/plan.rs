@@ -37,7 +37,7 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
-    /// Whether all members can apply [`Command::RestoreScoped`].
+    /// Whether all members can apply [`Command::RestoreScoped`] and [`Command::AclDeletionsRecord`].
     pub(in crate::server) has_command: bool,
 }
 
@@ -158,6 +158,11 @@ impl Plan {
         };
         self.warnings.extend((!missing.is_empty()).then(warning));
         Ok(())
+    }
+
+    /// Returns the command that must precede a rebuild.
+    pub(super) fn first_command(&self) -> Option<Command> {
+        self.cluster.as_ref().filter(|cluster| !cluster.is_empty()).map(|_| Command::AclDeletionsRecord)
     }
 
     /// Returns the command that ends the restore.

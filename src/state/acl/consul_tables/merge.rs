@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::acl::merge::{Changes, other_name};
+use crate::state::acl::merge::{Changes, Since, other_name};
 use crate::state::acl::tokens::AclTables;
-use crate::state::restore::rebuilds::Rebuild;
 
 use super::ConsulTables;
 
@@ -17,7 +16,7 @@ impl AclTables {
             || [&self.secrets, &self.consul.secrets].iter().any(|secrets| !secrets.candidates(secret).is_empty())
     }
 
-    pub(in crate::state::acl) fn merge_consul(&mut self, later: &ConsulTables, rebuild: &Rebuild, index: Index) {
+    pub(in crate::state::acl) fn merge_consul(&mut self, later: &ConsulTables, since: Since<'_>, index: Index) {
         if later.index() == Index(0) {
             return;
         }
@@ -26,10 +25,9 @@ impl AclTables {
         if tables.datacenter.is_empty() {
             tables.datacenter.clone_from(&later.datacenter);
         }
-        tables.merge_policies_and_roles(later, rebuild, index);
+        tables.merge_policies_and_roles(later, since, index);
 
-        let methods =
-            Changes::of(&own.auth.methods, &later.auth.methods, rebuild, |it| (it.create_index, it.modify_index));
+        let methods = Changes::of(&own.auth.methods, &later.auth.methods, since);
         methods.removed.iter().for_each(|name| _ = tables.auth.methods.remove(index, name));
         methods.added.into_iter().for_each(|method| tables.auth.put_method(index, Arc::unwrap_or_clone(method)));
         tables.auth.methods.touch(later.auth.methods.index());
@@ -40,15 +38,14 @@ impl AclTables {
             method.is_empty() || (now.is_some() && now == created)
         };
 
-        let rules = Changes::of(&own.auth.rules, &later.auth.rules, rebuild, |it| (it.create_index, it.modify_index));
+        let rules = Changes::of(&own.auth.rules, &later.auth.rules, since);
         let ended = own.auth.rules.entries().filter(|(_, rule)| !lasts(&own, &rule.auth_method)).map(|(id, _)| id);
         rules.removed.iter().chain(ended).for_each(|id| _ = tables.auth.rules.remove(index, id));
         for rule in rules.added.into_iter().filter(|rule| lasts(later, &rule.auth_method)) {
             tables.auth.put_rule(index, Arc::unwrap_or_clone(rule));
         }
 
-        let tokens =
-            Changes::of(&own.tokens, &later.tokens, rebuild, |it| (it.body.create_index, it.body.modify_index));
+        let tokens = Changes::of(&own.tokens, &later.tokens, since);
         let ended = own.tokens.entries().filter(|(_, it)| !lasts(&own, &it.body.auth_method)).map(|(id, _)| id);
         tokens.removed.iter().chain(ended).for_each(|accessor_id| tables.remove_token(index, accessor_id));
         self.consul = tables;
@@ -62,9 +59,8 @@ impl AclTables {
 }
 
 impl ConsulTables {
-    fn merge_policies_and_roles(&mut self, later: &ConsulTables, rebuild: &Rebuild, index: Index) {
-        let policies =
-            Changes::of(&self.policies, &later.policies, rebuild, |it| (it.body.create_index, it.body.modify_index));
+    fn merge_policies_and_roles(&mut self, later: &ConsulTables, since: Since<'_>, index: Index) {
+        let policies = Changes::of(&self.policies, &later.policies, since);
         policies.removed.iter().for_each(|id| self.remove_policy(index, id));
         for mut policy in policies.added.iter().map(|policy| policy.body.clone()) {
             if self.policy_by_name(&policy.name).is_some() {
@@ -72,7 +68,7 @@ impl ConsulTables {
             }
             self.put_policy(index, policy);
         }
-        let roles = Changes::of(&self.roles, &later.roles, rebuild, |it| (it.body.create_index, it.body.modify_index));
+        let roles = Changes::of(&self.roles, &later.roles, since);
         roles.removed.iter().for_each(|id| self.remove_role(index, id));
         for mut role in roles.added.iter().map(|role| role.body.clone()) {
             if self.role_by_name(&role.name).is_some() {

@@ -233,6 +233,23 @@ impl AclTables {
         }
     }
 
+    /// Records the objects that these changes are about to delete.
+    fn note_deletions(&mut self, index: Index, changes: &ConsulAclChanges) {
+        let AclTables { consul, deletions, .. } = self;
+        changes.deleted_tokens.iter().filter_map(|id| consul.token(id)).for_each(|it| deletions.note(index, it));
+        changes.deleted_policies.iter().filter_map(|id| consul.policy(id)).for_each(|it| deletions.note(index, it));
+        changes.deleted_roles.iter().filter_map(|id| consul.role(id)).for_each(|it| deletions.note(index, it));
+        changes.deleted_methods.iter().filter_map(|name| consul.method(name)).for_each(|it| deletions.note(index, it));
+        let rules = changes.deleted_binding_rules.iter().filter_map(|id| consul.binding_rule(id));
+        rules.for_each(|it| deletions.note(index, it));
+        // A token that gets another secret ends its old one.
+        for token in changes.tokens.iter().filter(|token| !token.secret_id.is_empty()) {
+            if let Some(known) = consul.token(&token.accessor_id).filter(|it| it.body.secret_id != token.secret_id) {
+                deletions.note(index, known);
+            }
+        }
+    }
+
     fn change_consul(
         &mut self,
         index: Index,
@@ -252,6 +269,7 @@ impl AclTables {
             _ => Ok((created.unwrap_or(index.0), index.0)),
         };
         let before = self.consul.clone();
+        self.note_deletions(index, changes);
         changes.deleted_tokens.iter().for_each(|id| self.remove_consul_token(index, id));
         for token in changes.deleted_methods.iter().flat_map(|name| before.tokens_of_method(name)) {
             self.remove_consul_token(index, &token.accessor_id);

@@ -1,5 +1,5 @@
-//! The faults that put the rules of time to the test: silences that outlast every bound, stops while clients wait, and a
-//! lack of streams.
+//! The faults that put the rules of time to the test: silences that outlast every bound, stops and changes of the leader
+//! while clients wait, and a lack of streams.
 
 use std::time::Duration;
 
@@ -52,6 +52,17 @@ impl Options {
     #[must_use]
     pub fn with_few_streams(self) -> Options {
         Options { max_streams: FEW_STREAMS, keepers: 5, others: 4, ..self }
+    }
+
+    /// Derives the options of a cluster of any kind in which many clients wait for locks, and only the leader changes.
+    pub fn with_lock_waiters(seed: u64) -> Options {
+        let usual = match seed % 3 {
+            0 => Options::cluster(seed),
+            1 => Options::relayed(seed),
+            _ => Options::with_database(seed),
+        };
+        let calm = Options { nemeses: 0, bad_wires: 0, spares: 0, nodes: 1, others: 0, sessions: 0, ..usual };
+        Options { drill: Some(Scenario::ChangeLeader), lockers: 12, keepers: 0, ..calm }
     }
 
     /// Returns these options with a mutant of the rules of time, and with the scenario that exposes it.

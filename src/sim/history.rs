@@ -385,6 +385,8 @@ pub struct History {
     pub reigns: Vec<Reign>,
     /// Intervals from each injected fault to the expected recovery. Empty with a single server.
     pub(crate) troubles: Vec<(Instant, Instant)>,
+    /// Whether all faults are changes of the leader, with several seconds between them.
+    pub(crate) only_leaders_change: bool,
     /// Process pauses: host, start and end.
     pub(crate) pauses: Vec<(HostNumber, Instant, Instant)>,
     /// Each setting of a wall clock: the host, the time, and the new offset in nanoseconds.

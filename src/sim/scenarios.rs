@@ -64,6 +64,8 @@ pub enum Scenario {
     HangDisk,
     /// A server, a relay or an agent is stopped gracefully while clients wait for locks.
     Stops,
+    /// Leadership is transferred or the leader is killed, so seldom that waiters for a lock must keep their order.
+    ChangeLeader,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -76,7 +78,7 @@ pub(super) fn plan(cx: &mut SimContext) {
         let every = match scenario {
             Scenario::ChangeAlone | Scenario::Outage => return,
             Scenario::Silence | Scenario::DropLargePackets | Scenario::HangDisk => return,
-            Scenario::Stops => 2 * EVERY,
+            Scenario::Stops | Scenario::ChangeLeader => 2 * EVERY,
             Scenario::FlipFlop => FLIP_EVERY,
             Scenario::LargeTransactions => LARGE_EVERY,
             _ => EVERY,
@@ -120,6 +122,10 @@ impl World {
                 self.move_relays(from);
             }
             Scenario::FlipFlop => self.transfer(other),
+            Scenario::ChangeLeader => {
+                self.cx.history.only_leaders_change = self.cx.options.nemeses == 0;
+                if self.cx.rng.chance(2, 3) { self.transfer(other) } else { self.nemesis(leader, Nemesis::Kill) }
+            }
             Scenario::Calendars => {
                 for host in 0..servers {
                     let set = self.cx.rng.below(7200) as i64 - 3600;

@@ -19,6 +19,7 @@ mod full_memory;
 mod health;
 mod keys;
 mod lease;
+mod lock_waiters;
 mod logins;
 mod many_writers;
 mod mutants;

@@ -12,6 +12,11 @@ use super::rules::{Hold, Replay};
 use super::{Case, SLACK, WRITE_SLACK};
 use crate::sim::clients::variables::{PATHS, PathNumber, VarReply, VarRequest, VarWrite};
 
+/// Upper bound on the delays of a request or a reply while only the leader changes, apart from the elections.
+const CALM_SLACK: Duration = Duration::from_millis(500);
+/// Time from the start of a leadership until every process forwards to that leader.
+const LEADER_FOUND_AFTER: Duration = Duration::from_secs(2);
+
 /// An acknowledged lock acquisition.
 struct Held<'a> {
     write: &'a VarWrite,
@@ -140,7 +145,7 @@ fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], violation
     }
 }
 
-/// Checks that waiters acquire a lock in arrival order.
+/// Checks that waiters acquire a lock in arrival order. Any other fault than a change of the leader excuses them.
 fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) {
     let waits = |operation: &&Operation| match &operation.request {
         Request::Var(VarRequest::Apply(write)) => {
@@ -149,16 +154,22 @@ fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) 
         _ => false,
     };
     let waiters: Vec<&Operation> = case.history.operations.iter().filter(waits).collect();
+    let slack = if case.history.only_leaders_change { CALM_SLACK } else { SLACK };
     for first in &waiters {
         let Some((write, own, ok, _)) = written(first) else { continue };
         let same = |one: &&&Operation| match case.history.is_cluster {
+            // The first one has reached a leader at once, which had the time to tell the other servers.
+            true if case.history.only_leaders_change => {
+                let found = Instant::ZERO + first.invoked.since(Instant::ZERO + LEADER_FOUND_AFTER);
+                case.history.is_one_reign(found, first.invoked + slack)
+            }
             true => case.is_steady(first.invoked, first.returned.max(one.returned)),
             false => one.incarnation == first.incarnation,
         };
-        for second in waiters.iter().filter(|one| one.invoked > first.invoked + SLACK).filter(same) {
+        for second in waiters.iter().filter(|one| one.invoked > first.invoked + slack).filter(same) {
             // The first one waited all the time from before the second one came.
             let waited =
-                first.returned > second.returned + SLACK && first.invoked + write.wait > second.returned + SLACK;
+                first.returned > second.returned + slack && first.invoked + write.wait > second.returned + slack;
             if waited
                 && let Some((_, other, true, _)) = written(second)
                 && (!ok || other < own)

@@ -8,7 +8,7 @@ use crate::server::io::{Input, Listener};
 
 use super::process::Process;
 use crate::sim::context::{Event, NetEvent, ProcessEvent, SimContext};
-use crate::sim::mutants::cluster::zero_last_contact;
+use crate::sim::mutants::cluster::{garble_lock_waiters, zero_last_contact};
 use crate::sim::mutants::fault::Mutant;
 use crate::sim::mutants::relay::withholds;
 use crate::sim::network::{LinkId, Party, ReadResult, Side, WriteResult};
@@ -162,9 +162,11 @@ impl Process {
             let output = match side {
                 Side::Server if !leads => zero_last_contact(cx, bytes).or_else(|| self.relay_mutants.torn(cx, bytes)),
                 Side::Server => None,
-                Side::Client => {
-                    self.session_mutants.restamped(cx, bytes).or_else(|| self.relay_mutants.altered(cx, bytes))
-                }
+                Side::Client => self
+                    .session_mutants
+                    .restamped(cx, bytes)
+                    .or_else(|| self.relay_mutants.altered(cx, bytes))
+                    .or_else(|| garble_lock_waiters(cx, bytes)),
             };
             let written = cx.write(to.0, to.1, output.as_deref().unwrap_or(bytes));
             match written {

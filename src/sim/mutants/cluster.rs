@@ -38,6 +38,8 @@ const NORMAL: u8 = 0;
 /// integers, with their sizes in bytes.
 const LAST_CONTACT: &[u8] = b"LastContact";
 const INTEGERS: [(u8, usize); 4] = [(0xce, 4), (0xcf, 8), (0xd2, 4), (0xd3, 8)];
+/// The start of the frame with a leader's list of waiters: an array of three, and the tag.
+const LOCK_WAITERS: &[u8] = &[0x93, 17];
 
 /// Per-process state of the cluster mutants.
 #[derive(Debug, Default)]
@@ -202,6 +204,22 @@ pub(in crate::sim) fn zero_last_contact(cx: &mut SimContext, bytes: &[u8]) -> Op
             && cx.fault(Mutant::SayJustHeard, 100)
         {
             number.fill(0);
+        }
+    }
+    (output != bytes).then_some(output)
+}
+
+/// Changes the lock of each waiter in an outgoing list of waiters. Returns `None` if nothing changed.
+pub(in crate::sim) fn garble_lock_waiters(cx: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+    if cx.options.fault != Some(Mutant::ForgetLockOrder) {
+        return None;
+    }
+    let mut output = bytes.to_vec();
+    for at in find(bytes, LOCK_WAITERS)?..bytes.len() {
+        // A waiter is an array of two numbers of eight bytes.
+        if let Some([0x92, 0xcf, lock, _, _, _, _, _, _, _, 0xcf, ..]) = output.get_mut(at..) {
+            *lock = !*lock;
+            cx.faults_done += 1;
         }
     }
     (output != bytes).then_some(output)

@@ -217,6 +217,8 @@ pub enum Mutant {
     WithholdEvents,
     /// A stopping process hands back no call, and ends after the drain timeout.
     WaitOutDrain,
+    /// The other servers do not recognize the waiters in a leader's list, so the next leader knows no order.
+    ForgetLockOrder,
 }
 
 impl Mutant {

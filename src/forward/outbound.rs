@@ -161,6 +161,8 @@ struct Call<P> {
     purpose: P,
     to: Arc<str>,
     stage: Stage,
+    /// [`OutboundRequest::waits`].
+    waits: bool,
     /// Bytes of the answer that had arrived at the last [`Outbound::answer_has_grown`].
     answer_bytes: usize,
     deadline: Option<Deadline>,
@@ -168,7 +170,8 @@ struct Call<P> {
 
 impl<P> Call<P> {
     fn new(purpose: P, to: Arc<str>, stage: Stage) -> Call<P> {
-        Call { purpose, to, stage, answer_bytes: 0, deadline: None }
+        let waits = matches!(&stage, Stage::Waiting(request) if request.waits);
+        Call { purpose, to, stage, waits, answer_bytes: 0, deadline: None }
     }
 }
 
@@ -586,6 +589,11 @@ impl<P: Clone> Outbound<P> {
             };
             (&call.purpose, &call.to, at)
         })
+    }
+
+    /// Returns the purpose of each call in flight, oldest first, and whether its request [waits](OutboundRequest::waits).
+    pub(crate) fn purposes(&self) -> impl Iterator<Item = (&P, bool)> {
+        self.calls.values().map(|call| (&call.purpose, call.waits))
     }
 
     /// Returns the number of pooled connections, and the number of those that are idle.

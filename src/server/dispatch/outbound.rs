@@ -218,17 +218,11 @@ impl Server {
         if !view.is_self {
             self.parking.reroute_to_leader();
         }
-        if !view.is_self && self.forwarding.servers.leader().is_none() && self.relay.is_none() {
-            // Stale reads that were forwarded do not wait for the next leader.
-            for id in self.forwarding.forwarded_to(|_| true) {
-                if self.calls.active(id).is_some_and(|active| !active.needs_own_leader(&self.settings)) {
-                    self.forward(now, id, |forwarding, cx| forwarding.reroute_forward(cx, id));
-                }
-            }
-            return;
-        }
-        for id in self.forwarding.forwarded_to(|_| true) {
+        for id in self.forwarding.begin_rerouting() {
             self.forward(now, id, |forwarding, cx| forwarding.reroute_forward(cx, id));
+        }
+        if !view.is_self && self.forwarding.servers.leader().is_none() && self.relay.is_none() {
+            return;
         }
         for key in self.forwarding.streams_for_leader() {
             self.route_stream(now, key);

@@ -381,15 +381,24 @@ impl Forwarding {
         }
     }
 
-    /// Reroutes a forwarded call whose server is no longer the leader, or no longer alive.
+    /// Reroutes a forwarded call whose server is no longer the leader or no longer alive, or that is on a detour.
     ///
     /// Calls that are unsent or safe to repeat move at once. Any other write gets a short time for the old server to
     /// answer.
     pub(in crate::server) fn reroute_forward(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
-        self.end_detour(cx, id);
+        let is_on_detour = self.is_on_detour(cx, id);
         // A deposed leader that still runs resolves its writes within an election; a stopped one never answers.
         let timeout = (cx.settings.election_timeout * 2).max(MIN_DEPOSED_WAIT).min(cx.settings.hold_timeout);
+        let awaits_election = !cx.settings.is_relay() && !cx.leader.known.is_self && self.servers.leader().is_none();
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
+        if is_on_detour {
+            active.retries.start_anew();
+            return self.recall_query(cx, id);
+        }
+        // Stale reads that were forwarded do not wait for the next leader.
+        if awaits_election && active.needs_own_leader(cx.settings) {
+            return Next::Wait;
+        }
         let Some(elsewhere) = active.forwarded_mut() else { return Next::Wait };
         let stays = match elsewhere.destination {
             Destination::Leader => self.servers.leader() == Some(&elsewhere.to),

@@ -3,7 +3,7 @@
 //! A server does not acknowledge a blocking query, so a ping follows the moved ones. They have arrived once their new
 //! server answers anything. If it stays silent, they move on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::id::CallId;
@@ -19,6 +19,9 @@ use crate::wire::methods::{self};
 
 use super::{Forwarding, Purpose};
 
+/// Number of forwarded calls that wait, of which a change of servers reroutes no more at once.
+const REROUTED_AT_ONCE: usize = 128;
+
 /// The blocking queries that are moving.
 #[derive(Debug, Default)]
 pub(super) struct QueryMoves {
@@ -27,8 +30,8 @@ pub(super) struct QueryMoves {
     deadlines: Timers<CallId>,
     /// The servers that have been sent moving queries and have not answered since.
     unconfirmed: BTreeMap<Arc<str>, Unconfirmed>,
-    /// The queries that are to leave a follower for the leader. They do so a few in each step.
-    detours: BTreeSet<CallId>,
+    /// The calls that wait and have not been rerouted since the servers changed. A few follow in each step.
+    unrouted: VecDeque<CallId>,
 }
 
 #[derive(Debug)]
@@ -49,7 +52,7 @@ struct Unconfirmed {
 impl QueryMoves {
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
-        let at_once = (!self.detours.is_empty()).then_some(Instant::ZERO);
+        let at_once = (!self.unrouted.is_empty()).then_some(Instant::ZERO);
         self.unconfirmed.values().map(|server| server.deadline).chain(self.deadlines.next()).chain(at_once).min()
     }
 
@@ -152,7 +155,7 @@ impl Forwarding {
 
     /// Whether a call is one of very many queries that a follower passes on, although this relay reaches the leader. An
     /// election leaves them there, and the follower may have less room for them.
-    fn is_on_detour(&self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+    pub(super) fn is_on_detour(&self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let (Some(leader), Some(active)) = (self.servers.leader(), cx.calls.active(id)) else { return false };
         let Step::Forwarded(call) = active.step() else { return false };
         matches!(call.destination, Destination::Any { .. })
@@ -164,20 +167,27 @@ impl Forwarding {
             && self.outbound.has_many_waits(&call.to)
     }
 
-    /// Has a query move to the leader soon, if it is on a detour.
-    pub(super) fn end_detour(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
-        if self.is_on_detour(cx, id) {
-            self.queries.detours.insert(id);
+    /// Returns the forwarded calls to reroute at once after a change of servers. Of those that wait, which may be tens
+    /// of thousands, the rest is left to [`Forwarding::pop_due_query`].
+    pub(in crate::server) fn begin_rerouting(&mut self) -> Vec<CallId> {
+        let (mut at_once, mut waiting) = (Vec::new(), 0);
+        self.queries.unrouted.clear();
+        for (purpose, waits) in self.outbound.purposes() {
+            let Purpose::Call(id) = purpose else { continue };
+            waiting += usize::from(waits);
+            if waits && waiting > REROUTED_AT_ONCE {
+                self.queries.unrouted.push_back(*id);
+            } else {
+                at_once.push(*id);
+            }
         }
+        at_once
     }
 
-    /// Returns the next step of a query that ends its detour, or whose move or attempt has run out of time.
+    /// Returns the next step of a query that has yet to be rerouted, or whose move or attempt has run out of time.
     pub(in crate::server) fn pop_due_query(&mut self, cx: &mut ServerContext<'_>) -> Option<(CallId, Next)> {
-        while let Some(id) = self.queries.detours.pop_first() {
-            if self.is_on_detour(cx, id) {
-                cx.calls.active(id)?.retries.start_anew();
-                return Some((id, self.recall_query(cx, id)));
-            }
+        if let Some(id) = self.queries.unrouted.pop_front() {
+            return Some((id, self.reroute_forward(cx, id)));
         }
         if let Some((_, id)) = self.queries.deadlines.pop_due(cx.now) {
             self.cancel_forward(cx, id);

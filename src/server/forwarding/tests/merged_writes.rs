@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::pair::{Pair, Via};
 use super::*;
+use crate::forward::servers::Neighbour;
 use crate::server::context::Next;
 use crate::server::io::Listener;
 use crate::server::tests::rig::Log;
@@ -262,7 +263,9 @@ fn a_write_or_batch_whose_loss_is_still_queued_does_not_count_as_unsent() {
         let [(_, conn, stream)] = in_flight(&server.forwarding)[..] else { panic!("{writes}") };
         let id = server.forwarding.forwarded_to(|_| true)[0];
         server.forwarding.outbound.on_lost(now, conn, stream, true);
-        server.forwarding.servers.set_neighbours(Vec::new());
+        let next =
+            Neighbour { address: "next".into(), id: "next".into(), name: "next".into(), leads: true, is_alive: true };
+        server.forwarding.servers.set_neighbours(vec![next]);
         assert!(matches!(server.forwarding.reroute_forward(context!(server, now), id), Next::Wait));
         assert!(writes == 1 || matches!(server.forwarding.on_member_gone(context!(server, now), id), Next::Wait));
         assert!(!matches!(server.forwarding.on_forward_timeout(context!(server, now), id), Next::Hold));

@@ -200,7 +200,10 @@ fn many_queries_leave_the_follower_that_took_them_during_an_election() {
     let table = ServersResponse { mark: 2, term: 2, leader: leader.to_owned(), servers, ..Default::default() };
     let calls = cluster.rig.server.forwarding.outbound.under_way();
     let (conn, stream) = calls.filter(|(it, ..)| matches!(it, Purpose::Table(_))).find_map(|(.., at)| at).unwrap();
-    answer_on(&mut cluster.rig, conn, stream, Ok(table.to_bytes().into()));
+    let now = cluster.rig.now;
+    cluster.rig.server.at_outbound(now, |calls, _| calls.on_answer(now, conn, stream, Ok(table.to_bytes().into())));
+    let moved = |cluster: &Cluster| cluster.rig.server.forwarding.forwarded_to(|to| to == leader).len();
+    assert!((1..200).contains(&moved(&cluster)), "one input moves only some");
     cluster.rig.wait_in_steps(10, Duration::from_millis(1));
-    assert_eq!(cluster.rig.server.forwarding.forwarded_to(|to| to == leader).len(), 200);
+    assert_eq!(moved(&cluster), 200);
 }

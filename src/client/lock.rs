@@ -109,14 +109,12 @@ impl<C: Caller> Variables<C> {
     /// Returns the same errors as [`Caller::call`]. If it is unknown whether the lock was acquired, the client tries to
     /// release it; if that fails, the lock expires.
     pub fn lock(&self, path: &str, options: LockOptions) -> Result<Option<LockGuard>, Error> {
-        let claim = Claim::new(self.scope.clone(), path.to_owned(), options)?;
-        let policy = AcquirePolicy {
-            clock: clock::now,
-            always_renews: false,
-            should_retry: &mut is_temporary,
-            abandon: &|| drop(claim.release(self.caller.client(), RELEASE_LIMIT)),
-        };
-        let grant = claim.acquire(&self.caller, policy);
+        let give_up = clock::now() + options.wait;
+        let mut claim = Claim::new(self.scope.clone(), path.to_owned(), options)?;
+        let policy =
+            AcquirePolicy { clock: clock::now, give_up, always_renews: false, should_retry: &mut is_temporary };
+        let grant =
+            claim.acquire(&self.caller, policy).inspect_err(|_| claim.abandon(self.caller.client(), RELEASE_LIMIT));
         let grant = grant.map_err(|(AcquireError::Failed(error) | AcquireError::NotRenewed(error))| error)?;
         grant.map(|grant| LockGuard::start(self, claim, grant)).transpose()
     }
@@ -133,6 +131,8 @@ pub(crate) struct Claim {
     options: LockOptions,
     /// Whether the lock is refused in a namespace that is not in use.
     pub(crate) checks_namespace: bool,
+    /// Whether the servers may have granted the lock, as far as their last answer tells.
+    may_hold: bool,
 }
 
 /// The result of a successful acquisition.
@@ -146,14 +146,14 @@ pub(crate) struct Grant {
 
 /// The decisions that [`Claim::acquire`] leaves to its caller.
 pub(crate) struct AcquirePolicy<'a> {
-    /// The clock that measures [`LockOptions::wait`]. The TTL is always measured by [`boot_now`].
+    /// The clock that measures the wait. The TTL is always measured by [`boot_now`].
     pub(crate) clock: fn() -> Instant,
+    /// The end of the wait, by that clock.
+    pub(crate) give_up: Instant,
     /// Whether to renew a granted lock even if the request that got it did not wait at the server.
     pub(crate) always_renews: bool,
     /// Returns whether to retry after an error. It is called only if there is time for a retry.
     pub(crate) should_retry: &'a mut dyn FnMut(&Error) -> bool,
-    /// Releases the lock after a failed acquisition that the servers may have granted.
-    pub(crate) abandon: &'a dyn Fn(),
 }
 
 /// The reason why an acquisition failed.
@@ -171,28 +171,26 @@ impl Claim {
     /// # Errors
     /// Fails if the system's random number generator fails.
     pub(crate) fn new(scope: Scope, path: String, options: LockOptions) -> Result<Claim, Error> {
-        Ok(Claim { scope, path, id: new_id()?, options, checks_namespace: false })
+        Ok(Claim { scope, path, id: new_id()?, options, checks_namespace: false, may_hold: false })
     }
 
-    /// Replaces the ACL token of later calls.
+    /// Replaces the ACL token and the region of later calls.
     #[cfg(feature = "server")]
-    pub(crate) fn set_token(&mut self, token: &str) {
-        token.clone_into(&mut self.scope.token);
+    pub(crate) fn set_scope(&mut self, scope: &Scope) {
+        self.scope.clone_from(scope);
     }
 
     /// Acquires the lock. Returns `None` if another client still holds it after the waiting time.
     ///
     /// # Errors
-    /// Returns the error of the last call, after [`AcquirePolicy::abandon`] if the lock may have been granted.
+    /// Returns the error of the last call. The caller then either tries again, which keeps its place among the waiters,
+    /// or calls [`Claim::abandon`].
     pub(crate) fn acquire(
-        &self,
+        &mut self,
         caller: &impl Caller,
         policy: AcquirePolicy<'_>,
     ) -> Result<Option<Grant>, AcquireError> {
-        let AcquirePolicy { clock, always_renews, should_retry, abandon } = policy;
-        let give_up = clock() + self.options.wait;
-        // Whether the servers may have granted the lock, as far as their last answer tells.
-        let mut may_hold = false;
+        let AcquirePolicy { clock, give_up, always_renews, should_retry } = policy;
         loop {
             let since = boot_now();
             let wait = give_up.since(clock()).min(WAIT_MAX);
@@ -203,15 +201,15 @@ impl Claim {
                     let since = boot_now();
                     let Err(error) = self.renew(caller.client()) else { return Ok(Some(Grant { fence, since })) };
                     // A stopping server may grant the lock and refuse the renewal. The next attempt gets the same lock.
-                    may_hold = true;
+                    self.may_hold = true;
                     Some(AcquireError::NotRenewed(error))
                 }
                 Ok(None) => {
-                    may_hold = false;
+                    self.may_hold = false;
                     None
                 }
                 Err(error) => {
-                    may_hold |= error.is_outcome_unknown();
+                    self.may_hold |= error.is_outcome_unknown();
                     Some(AcquireError::Failed(error))
                 }
             };
@@ -223,12 +221,16 @@ impl Claim {
                     Some(AcquireError::Failed(error)) => should_retry(error),
                 };
             if !goes_on {
-                if may_hold {
-                    abandon();
-                }
                 return failure.map_or(Ok(None), Err);
             }
             thread::sleep(RETRY);
+        }
+    }
+
+    /// Tries to release the lock after a failed acquisition, if the servers may have granted it.
+    pub(crate) fn abandon(&self, client: &Client, limit: Duration) {
+        if self.may_hold {
+            let _ = self.release(client, limit);
         }
     }
 

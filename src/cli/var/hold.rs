@@ -77,14 +77,14 @@ fn default_owner() -> String {
 /// after `--wait`.
 fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<Option<(Claim, Grant)>, Failure> {
     let give_up = now() + if args.once_per.is_some() { args.wait.max(ONCE_WAIT_MIN) } else { args.wait };
-    let mut logged = false;
-    loop {
-        // Each claim has its own ID, so that the late release of an abandoned claim cannot end the next one.
-        let owner = args.owner.clone().unwrap_or_else(default_owner);
-        let options = LockOptions { ttl: args.ttl, delay: args.delay, wait: give_up.since(now()), owner };
-        let always_renews = !options.wait.is_zero();
-        let mut claim = Claim::new(connection.scope().clone(), path.to_owned(), options)?;
-        claim.checks_namespace = true;
+    let owner = args.owner.clone().unwrap_or_else(default_owner);
+    let options = LockOptions { ttl: args.ttl, delay: args.delay, wait: give_up.since(now()), owner };
+    let (always_renews, mut logged) = (!options.wait.is_zero(), false);
+    // The servers know a waiter by its claim's ID, so the claim outlasts new credentials and new addresses.
+    let mut claim = Claim::new(connection.scope().clone(), path.to_owned(), options)?;
+    claim.checks_namespace = true;
+    let error = loop {
+        claim.set_scope(connection.scope());
         let client = connection.client().clone();
         let mut has_new_credentials = false;
         let mut should_retry = |error: &client::Error| {
@@ -97,18 +97,21 @@ fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<O
             }
             retries
         };
-        let abandon = || drop(claim.release(&client, client.settings().timeout));
-        let policy = AcquirePolicy { clock: now, always_renews, should_retry: &mut should_retry, abandon: &abandon };
+        let policy = AcquirePolicy { clock: now, give_up, always_renews, should_retry: &mut should_retry };
         match claim.acquire(&client, policy) {
             Ok(grant) => return Ok(grant.map(|grant| (claim, grant))),
             Err(_) if has_new_credentials || (now() < give_up && connection.reload()) => {}
-            Err(AcquireError::Failed(error)) => return Err(connection.explained(Failure::Call(error))),
-            Err(AcquireError::NotRenewed(error)) => {
-                let error = connection.explained(Failure::Call(error));
-                return Err(Failure::Lost(format!("the lock on {path} was acquired but not renewed: {error}")));
-            }
+            Err(error) => break error,
         }
-    }
+    };
+    claim.abandon(connection.client(), connection.client().settings().timeout);
+    Err(match error {
+        AcquireError::Failed(error) => connection.explained(Failure::Call(error)),
+        AcquireError::NotRenewed(error) => {
+            let error = connection.explained(Failure::Call(error));
+            Failure::Lost(format!("the lock on {path} was acquired but not renewed: {error}"))
+        }
+    })
 }
 
 /// Returns whether to retry an acquisition: the server was unreachable or had no leader. Unlike the library, the
@@ -126,7 +129,7 @@ fn is_temporary(failure: &Failure) -> bool {
 fn release(connection: &mut Connection, claim: &mut Claim) -> Result<(), Failure> {
     connection.reload();
     connection.reconnect();
-    claim.set_token(&connection.scope().token);
+    claim.set_scope(connection.scope());
     let released = claim.release(connection.client(), connection.client().settings().timeout);
     let released = released.map_err(|error| connection.explained(Failure::Call(error)))?;
     if released { Ok(()) } else { Err(Failure::Other("another holds it".to_owned())) }
@@ -227,7 +230,7 @@ fn renew(
             continue;
         }
         connection.reload();
-        claim.set_token(&connection.scope().token);
+        claim.set_scope(connection.scope());
         let answer = claim.renew(connection.client());
         next = sent + ttl / RENEWALS_A_TTL;
         if answer.is_err() {

@@ -98,8 +98,6 @@ row! {
     heartbeat,
     /// A method that agents call on behalf of their own node rather than their users.
     of_node,
-    /// A method that a node agent handles for its HTTP callers. The row's handler answers the agent's question.
-    at_agent,
     /// An `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
     without_acls,
     /// A write that may be sent twice without a session. A duplicate session, for one, expires unused.
@@ -305,7 +303,7 @@ methods! {
     FileSystemList Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     FileSystemStat Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, "agent:read", COMMON;
-    AgentService Light vital at_agent => service::catalog::permissions, "filtered" new, COMMON;
+    AgentService Light vital => service::catalog::permissions, "filtered" new, COMMON;
     CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, "operator:read" new, COMMON;
     CaRetire Light => admin::retire_authorities, "management" new, COMMON;
     CaRotate Heavy small(cost::never) => admin::rotate_authority, "management" new, COMMON;

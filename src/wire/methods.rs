@@ -141,7 +141,7 @@ methods! {
     own FileSystemList = any_server("FileSystem.List"): Raw => Raw;
     own FileSystemStat = any_server("FileSystem.Stat"): Raw => Raw;
     pub AgentSelf = local("Holdfast.AgentSelf"): GenericRequest => AgentSelfResponse;
-    own AgentService = read("Holdfast.AgentService"): AgentServiceRequest => ServicePermissions;
+    own AgentService = read("Holdfast.AgentService"): PermissionQuery => ServicePermissions;
     own CaRead = read("Holdfast.CARead"): GenericRequest => AuthorityResponse;
     own CaRetire = write("Holdfast.CARetire"): AuthorityRequest => GenericResponse;
     own CaRotate = write("Holdfast.CARotate"): AuthorityRequest => GenericResponse;

@@ -1,9 +1,10 @@
 //! Decides whether a program may make its call: by the servers' verdict, or by what the agent knows without them.
 
 use crate::agent::machine::Agent;
+use crate::api::service::agent_call::AgentCall;
 use crate::base::service::Definition;
 use crate::state::acl::rules::published_by_rules;
-use crate::wire::body::registration::{ServicePermissions, action, token_digest};
+use crate::wire::body::registration::{ServicePermissions, token_digest};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 use super::edits;
@@ -19,7 +20,7 @@ const NOT_REGISTRANT: &str =
     "Permission denied: another token has registered this check or maintenance of the node; send one with node:write";
 
 /// The facts about a caller that the agent knows without asking the servers.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
     /// Whether the caller is on loopback or in `consul.local_networks`.
     pub(crate) is_local: bool,
@@ -31,6 +32,10 @@ pub(crate) struct Peer {
 }
 
 impl ProgramCall {
+    fn sets_check(&self) -> bool {
+        matches!(self.request.call, AgentCall::SetCheck(..))
+    }
+
     /// Whether the caller has sent this token. Digests are compared, so that the time reveals nothing about it.
     fn has_token(&self, token: &str) -> bool {
         token_digest(token) == token_digest(&self.request.query.auth_token)
@@ -66,18 +71,17 @@ impl ProgramCall {
         old: Option<&Definition>,
         losers: &[&Definition],
     ) -> Result<bool, String> {
-        let is_new = self.request.action == action::REGISTER;
         let is_for_node = old.map_or(self.request.id.is_empty(), Definition::is_node);
         if is_for_node && losers.is_empty() {
             return self.authorize_for_node(agent, old);
         }
-        let new_name = is_new.then_some(&self.request.registration.name);
+        let new_name = self.request.registration().map(|new| &new.name);
         let instances = old.iter().chain(losers).filter(|one| !one.is_node());
         let mut names: Vec<String> = instances.map(|one| &one.name).chain(new_name).cloned().collect();
         names.sort_unstable();
         names.dedup();
         let Some(permissions) =
-            self.permissions.as_ref().filter(|_| names.iter().all(|name| self.request.names.contains(name)))
+            self.permissions.as_ref().filter(|_| names.iter().all(|name| self.names.contains(name)))
         else {
             // A refused token may have been revoked, and an empty one may be from the time before ACLs.
             let own = old.and_then(Definition::program);
@@ -85,16 +89,15 @@ impl ProgramCall {
             let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
             let is_own = losers.is_empty() && names.len() == usize::from(own.is_some());
             self.is_own = is_own && (self.peer.is_local || has_token);
-            (self.request.names, self.permissions, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
+            (self.names, self.permissions, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
             // The token may have been deleted since the last publication. Renewals are too frequent to ask about.
-            return Ok(self.is_own && (self.lacks_servers || self.request.action == action::SET_CHECK));
+            return Ok(self.is_own && (self.lacks_servers || self.sets_check()));
         };
         self.accessor = Some(permissions.accessor.clone());
         if !permissions.has_acls && !self.peer.is_local {
             return Err(with_status(403, NOT_LOCAL));
         }
-        let withdraws_configured =
-            self.request.action != action::SET_CHECK && old.is_some_and(|it| it.program().is_none());
+        let withdraws_configured = !self.sets_check() && old.is_some_and(|it| it.program().is_none());
         if !permissions.has_acls && !self.peer.is_loopback && !self.peer.is_open && withdraws_configured {
             return Err(with_status(403, NOT_LOOPBACK));
         }
@@ -109,7 +112,7 @@ impl ProgramCall {
             let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
             return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }
-        if let Some(obstacle) = permissions.obstacle.clone().filter(|_| is_new) {
+        if let Some(obstacle) = permissions.obstacle.clone().filter(|_| new_name.is_some()) {
             return Err(obstacle);
         }
         let node = old.iter().chain(losers).copied().find(|one| one.is_node());
@@ -123,8 +126,8 @@ impl ProgramCall {
         let Some(permissions) = &self.permissions else {
             let open = agent.own_permissions().filter(|own| !own.has_acls && !self.peer.has_acls);
             self.accessor = open.map(|own| own.accessor.clone());
-            self.renews_own_check = self.request.action == action::SET_CHECK
-                && old.and_then(Definition::program).is_some_and(|own| self.has_token(&own.token.0));
+            self.renews_own_check =
+                self.sets_check() && old.and_then(Definition::program).is_some_and(|own| self.has_token(&own.token.0));
             return Ok(open.is_some() && self.peer.is_loopback);
         };
         self.accessor = Some(permissions.accessor.clone());
@@ -156,9 +159,9 @@ impl ProgramCall {
         // A token that the servers do not know has no accessor.
         let is_known =
             if own.has_acls { self.has_agents_token(agent) && !own.accessor.is_empty() } else { !self.peer.has_acls };
-        let writable = published_by_rules(&own.rules, &own.namespace, &self.request.names);
+        let writable = published_by_rules(&own.rules, &own.namespace, &self.names);
         // A list that lacked an instance would make its program believe that it is gone.
-        let is_complete = writable.len() == self.request.names.len();
+        let is_complete = writable.len() == self.names.len();
         ((is_known || self.renews_own_check) && is_complete).then(|| ServicePermissions {
             namespace: own.namespace.clone(),
             has_acls: own.has_acls,

@@ -4,19 +4,26 @@ use std::sync::Arc;
 
 use super::Draft;
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
+use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::secret::Token;
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, Maintenance, OUTPUT_BYTES_MAX, Program,
     REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
 };
-use crate::wire::body::registration::{
-    AgentServiceRequest, RegisteredCheck, Registration, ServicePermissions, TOKEN_BYTES_MAX, action,
-};
+use crate::wire::body::registration::{RegisteredCheck, Registration, ServicePermissions, TOKEN_BYTES_MAX};
 use crate::wire::class::with_status;
 
-/// The facts about the machine that limit its registrations.
+/// An authorized request, with the facts about its caller and about the machine.
 #[derive(Clone, Copy)]
-pub(super) struct Machine<'a> {
+pub(super) struct Edit<'a> {
+    pub(super) request: &'a AgentRequest,
+    pub(super) permissions: Option<&'a ServicePermissions>,
+    /// The accessor that is stored with the checks that the request gives the node.
+    pub(super) registrant: &'a str,
+    pub(super) has_default_token: Option<bool>,
+    /// The time from which new TTLs count, unless the checks bring their own.
+    pub(super) renewed_at: Option<i64>,
+    /// The name of the node.
     pub(super) name: &'a str,
     /// The number of configured instances, and their size.
     pub(super) configured: (usize, Usage),
@@ -29,30 +36,30 @@ fn invalid(why: impl std::fmt::Display) -> String {
 /// Returns the instance or the node that a request is about.
 pub(super) fn target<'a>(
     all: impl IntoIterator<Item = &'a Arc<Definition>>,
-    request: &AgentServiceRequest,
+    request: &AgentRequest,
 ) -> Option<&'a Definition> {
-    all.into_iter().map(Arc::as_ref).find(|one| match &*request.action {
-        action::SET_CHECK | action::REMOVE_CHECK => one.check(&request.id).is_some(),
+    all.into_iter().map(Arc::as_ref).find(|one| match request.call {
+        AgentCall::SetCheck(..) | AgentCall::RemoveCheck => one.check(&request.id).is_some(),
         _ => one.registered_id() == Some(&request.id),
     })
 }
 
 /// Returns whether a request registers a check under the ID of this one.
-fn replaces(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
-    !check.is_maintenance() && request.registration.checks.iter().any(|new| new.id == check.id)
+fn replaces(request: &AgentRequest, check: &CheckDefinition) -> bool {
+    !check.is_maintenance() && request.new_checks().iter().any(|new| new.id == check.id)
 }
 
 /// Returns the other instances, or the node, from which a request takes a check by using its ID.
-pub(super) fn losers<'a>(all: &'a [Arc<Definition>], request: &AgentServiceRequest) -> Vec<&'a Definition> {
+pub(super) fn losers<'a>(all: &'a [Arc<Definition>], request: &AgentRequest) -> Vec<&'a Definition> {
     let others = all.iter().map(Arc::as_ref).filter(|one| one.registered_id() != Some(&request.id));
     others.filter(|one| one.checks.iter().any(|check| replaces(request, check))).collect()
 }
 
 /// Returns whether a request changes, replaces or removes this check of the node.
-pub(super) fn changes_node_check(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
-    match &*request.action {
-        action::SET_CHECK | action::REMOVE_CHECK => check.id == request.id,
-        action::MAINTAIN => check.is_maintenance() && !request.is_on,
+pub(super) fn changes_node_check(request: &AgentRequest, check: &CheckDefinition) -> bool {
+    match request.call {
+        AgentCall::SetCheck(..) | AgentCall::RemoveCheck => check.id == request.id,
+        AgentCall::Maintain(None) => check.is_maintenance(),
         _ => replaces(request, check),
     }
 }
@@ -63,20 +70,14 @@ pub(super) fn check_reason(reason: &str) -> Result<(), String> {
     if fits { Ok(()) } else { Err(invalid(format_args!("reason has at most {OUTPUT_BYTES_MAX} bytes"))) }
 }
 
-/// Applies a request that has been authorized, or changes nothing and returns its error. `registrant` is stored with the
-/// checks that the request gives the node.
-pub(super) fn apply(
-    all: &mut Vec<Arc<Definition>>,
-    request: &AgentServiceRequest,
-    permissions: Option<&ServicePermissions>,
-    registrant: &str,
-    machine: Machine<'_>,
-) -> Result<(), String> {
+/// Applies a request, or changes nothing and returns its error.
+pub(super) fn apply(all: &mut Vec<Arc<Definition>>, edit: Edit<'_>) -> Result<(), String> {
+    let request = edit.request;
     let old = target(&*all, request);
-    let new = match &*request.action {
-        action::DEREGISTER => None,
-        action::REMOVE_CHECK if old.is_none() => None,
-        _ => Some(edited(old, request, permissions, if request.id.is_empty() { registrant } else { "" }, machine)?),
+    let new = match request.call {
+        AgentCall::Deregister => None,
+        AgentCall::RemoveCheck if old.is_none() => None,
+        _ => Some(edited(old, edit)?),
     };
     let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
     let mut changed = all.clone();
@@ -95,8 +96,8 @@ pub(super) fn apply(
     }
     changed.retain(|one| !one.is_node() || !one.checks.is_empty());
     // No limit stands in the way of a removal.
-    if matches!(&*request.action, action::REGISTER | action::ADD_CHECK) {
-        check_limits(&changed, machine.configured)?;
+    if request.registers() {
+        check_limits(&changed, edit.configured)?;
     }
     *all = changed;
     Ok(())
@@ -106,18 +107,17 @@ pub(super) fn apply(
 /// instance takes that one's place, with its TTL checks and with the maintenance that a program has begun for it.
 pub(super) fn apply_over(
     draft: &mut Draft,
-    (file, orders): (&Definition, &[Maintenance]),
-    request: &AgentServiceRequest,
-    permissions: Option<&ServicePermissions>,
-    machine: Machine<'_>,
+    file: &Definition,
+    orders: &[Maintenance],
+    edit: Edit<'_>,
 ) -> Result<(), String> {
-    let mut all = draft.all.clone();
+    let (mut all, request) = (draft.all.clone(), edit.request);
     let is_first = target(&all, request).is_none();
     if is_first {
         let details = Program {
             token: Token(request.query.auth_token.clone()),
-            accessor: permissions.map(|permissions| permissions.accessor.clone()).unwrap_or_default(),
-            has_default_token: request.registration.has_default_token,
+            accessor: edit.permissions.map(|permissions| permissions.accessor.clone()).unwrap_or_default(),
+            has_default_token: edit.has_default_token,
             ..file.details().cloned().unwrap_or_default()
         };
         let order = orders.iter().find(|order| order.is_of_program && order.covers(file));
@@ -125,9 +125,9 @@ pub(super) fn apply_over(
         let checks = file.checks.iter().filter(|check| check.ttl().is_some()).cloned().chain(maintenance).collect();
         all.push(Arc::new(Definition { source: Source::Program(details), checks, ..file.clone() }));
     }
-    apply(&mut all, request, permissions, "", machine)?;
+    apply(&mut all, edit)?;
     let kept_checks = is_first || draft.files.overridden.get(&request.id) != Some(&false);
-    let keeps_checks = kept_checks && !(request.action == action::REGISTER && request.is_on);
+    let keeps_checks = kept_checks && !matches!(request.call, AgentCall::Register(_, true));
     let count = |new: &Definition| {
         new.checks.iter().filter(|check| !check.is_maintenance()).count() + file.checks_beside(new).count()
     };
@@ -156,69 +156,60 @@ fn check_limits(all: &[Arc<Definition>], (configured, of_files): (usize, Usage))
     }
 }
 
-fn edited(
-    old: Option<&Definition>,
-    request: &AgentServiceRequest,
-    permissions: Option<&ServicePermissions>,
-    registrant: &str,
-    machine: Machine<'_>,
-) -> Result<Definition, String> {
-    let AgentServiceRequest { registration: given, is_on, note, id, query, .. } = request;
+fn edited(old: Option<&Definition>, edit: Edit<'_>) -> Result<Definition, String> {
+    let request @ AgentRequest { call, id, query, .. } = edit.request;
+    let registrant = if id.is_empty() { edit.registrant } else { "" };
     if query.auth_token.len() > TOKEN_BYTES_MAX {
         return Err(invalid(format_args!("a token has at most {TOKEN_BYTES_MAX} bytes")));
     }
     let mut checks = old.map(|old| old.checks.clone()).unwrap_or_default();
     let mut maintenance = checks.pop_if(|check| check.is_maintenance());
-    let is_new = request.action == action::REGISTER;
     let mut new = match old {
-        _ if is_new || id.is_empty() => owned_by_caller(old, request, permissions),
+        _ if request.registration().is_some() || id.is_empty() => owned_by_caller(old, edit),
         Some(old) => old.clone(),
-        None if request.action == action::ADD_CHECK => {
+        None if matches!(call, AgentCall::AddChecks(_)) => {
             return Err(invalid(format_args!("ServiceID {id:?} does not exist")));
         }
         None => return Err(with_status(404, format_args!("Unknown service ID {id:?}"))),
     };
-    match &*request.action {
-        action::REGISTER | action::ADD_CHECK => {
-            if is_new && *is_on {
+    match call {
+        AgentCall::Register(..) | AgentCall::AddChecks(_) => {
+            if matches!(call, AgentCall::Register(_, true)) {
                 // Consul counts a program's maintenance among the checks that are replaced.
                 checks.retain(|old| replaces(request, old));
                 maintenance = None;
             }
-            for check in &given.checks {
+            for check in request.new_checks() {
                 let mut check =
                     RegisteredCheck { alias_readable: None, registrant: registrant.to_owned(), ..check.clone() };
+                check.renewed_at = edit.renewed_at.filter(|_| check.ttl_millis > 0).unwrap_or(check.renewed_at);
                 check.set_alias_token(&query.auth_token);
-                if check.alias_node.eq_ignore_ascii_case(machine.name) {
+                if check.alias_node.eq_ignore_ascii_case(edit.name) {
                     OWN_NODE.clone_into(&mut check.alias_node);
                 }
                 put(&mut checks, check_of(&check))?;
             }
         }
-        action::REMOVE_CHECK => checks.retain(|check| check.id != *id),
-        action::MAINTAIN => {
-            check_reason(note)?;
+        AgentCall::RemoveCheck => checks.retain(|check| check.id != *id),
+        AgentCall::Maintain(None) => maintenance = None,
+        AgentCall::Maintain(Some(reason)) => {
+            check_reason(reason)?;
             // A maintenance keeps its first reason, as in Consul.
-            let begun = || CheckDefinition::new(CheckKind::Maintenance(note.clone()));
-            maintenance = is_on.then(|| maintenance.unwrap_or_else(begun));
-            if let Some(check) = maintenance.as_mut().filter(|check| check.registrant.is_empty()) {
+            let check = maintenance.get_or_insert_with(|| CheckDefinition::new(CheckKind::Maintenance(reason.clone())));
+            if check.registrant.is_empty() {
                 registrant.clone_into(&mut check.registrant);
             }
         }
-        _ => return Err(invalid("the agent knows no such operation")),
+        _ => return Err(invalid("the call changes no instance")),
     }
     new.checks = checks.into_iter().chain(maintenance).collect();
     Ok(new)
 }
 
 /// Returns the definition of a request, with its caller's token.
-fn owned_by_caller(
-    old: Option<&Definition>,
-    request: &AgentServiceRequest,
-    permissions: Option<&ServicePermissions>,
-) -> Definition {
+fn owned_by_caller(old: Option<&Definition>, edit @ Edit { request, .. }: Edit<'_>) -> Definition {
     let before = old.and_then(Definition::program);
-    let (namespace, accessor) = match permissions {
+    let (namespace, accessor) = match edit.permissions {
         Some(permissions) => (Some(&permissions.namespace), Some(&permissions.accessor)),
         None => (old.map(|old| &old.namespace), before.map(|program| &program.accessor)),
     };
@@ -227,7 +218,8 @@ fn owned_by_caller(
         namespace: namespace.cloned().unwrap_or_default(),
         accessor: accessor.cloned().unwrap_or_default(),
         token: request.query.auth_token.clone(),
-        ..request.registration.clone()
+        has_default_token: edit.has_default_token,
+        ..request.registration().cloned().unwrap_or_default()
     };
     // A name that does not resolve just now keeps its last address.
     if let Some(before) = before.filter(|before| given.extras.is_unresolved && before.extras.host == given.extras.host)

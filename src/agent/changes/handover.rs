@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Draft, edits};
+use super::Draft;
+use super::edits::{self, Edit};
 use crate::agent::formats::{definition_of, registration_of};
 use crate::agent::io::{Registrations, SavedTtl};
+use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, OUTPUT_BYTES_MAX, Usage};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServicePermissions, action};
+use crate::wire::body::registration::{Registration, ServicePermissions};
 use crate::wire::class::split_status;
 
 /// The registrations of Consul's agent. There is no `Debug`, because they contain tokens.
@@ -145,49 +147,46 @@ impl Handover {
         orders: &mut Vec<Maintenance>,
     ) -> Result<(), String> {
         let Registration { id, namespace, token, accessor, .. } = one.clone();
-        let machine = edits::Machine { name, configured: (configured.len(), configured.iter().map(Usage::of).sum()) };
         let permissions = ServicePermissions { namespace, accessor, ..ServicePermissions::default() };
-        let registrant = if id.is_empty() { one.maintenance_registrant.as_str() } else { "" };
         let file = configured.iter().find(|file| file.registered_id() == Some(&id));
         let file = file.map(|file| Definition { namespace: permissions.namespace.clone(), ..file.clone() });
-        let mut request = AgentServiceRequest {
-            action: if one.name.is_empty() { action::ADD_CHECK } else { action::REGISTER }.to_owned(),
-            id,
-            registration: Registration { maintenance: None, maintenance_registrant: String::new(), ..one.clone() },
-            query: QueryOptions { auth_token: token, ..QueryOptions::default() },
-            ..AgentServiceRequest::default()
-        };
-        request.registration.checks.retain(|check| draft.all.iter().all(|other| other.check(&check.id).is_none()));
-        for check in request.registration.checks.iter_mut().filter(|check| check.ttl_millis > 0) {
+        let mut new = Registration { maintenance: None, maintenance_registrant: String::new(), ..one.clone() };
+        new.checks.retain(|check| draft.all.iter().all(|other| other.check(&check.id).is_none()));
+        for check in new.checks.iter_mut().filter(|check| check.ttl_millis > 0) {
             if let Some((status, output, renewed_at)) = self.result(&check.id, check.ttl_millis) {
                 check.set_status(status);
                 (check.output, check.renewed_at) = (output, renewed_at);
             }
         }
-        let is_new = match one.name.is_empty() {
-            true => !request.registration.checks.is_empty(),
-            false => edits::target(&draft.all, &request).is_none(),
+        let is_unknown = draft.all.iter().all(|other| other.registered_id() != Some(&id));
+        let (is_new, call) = match one.name.is_empty() {
+            true => (!new.checks.is_empty(), AgentCall::AddChecks(new.checks)),
+            false => (is_unknown, AgentCall::Register(Box::new(new), false)),
+        };
+        let query = QueryOptions { auth_token: token, ..QueryOptions::default() };
+        let request = AgentRequest { call, id, is_token_lent: false, query };
+        let edit = Edit {
+            request: &request,
+            permissions: Some(&permissions),
+            registrant: &one.maintenance_registrant,
+            has_default_token: one.has_default_token,
+            renewed_at: None,
+            name,
+            configured: (configured.len(), configured.iter().map(Usage::of).sum()),
         };
         match &file {
             _ if !is_new => {}
-            Some(file) => edits::apply_over(draft, (file, &[]), &request, Some(&permissions), machine)?,
-            None => edits::apply(&mut draft.all, &request, Some(&permissions), registrant, machine)?,
+            Some(file) => edits::apply_over(draft, file, &[], edit)?,
+            None => edits::apply(&mut draft.all, edit)?,
         }
         let Some(reason) = one.maintenance.clone() else { return Ok(()) };
-        let registration = Registration::default();
-        let request = AgentServiceRequest {
-            action: action::MAINTAIN.to_owned(),
-            is_on: true,
-            note: reason,
-            registration,
-            ..request
-        };
+        let request = AgentRequest { call: AgentCall::Maintain(Some(reason.clone())), ..request.clone() };
         let Some(file) = file.filter(|_| edits::target(&draft.all, &request).is_none()) else {
-            return edits::apply(&mut draft.all, &request, Some(&permissions), registrant, machine);
+            return edits::apply(&mut draft.all, Edit { request: &request, has_default_token: None, ..edit });
         };
         if !orders.iter().any(|order| order.is_of_program && order.covers(&file)) {
             let (Definition { namespace, name, port, .. }, id) = (file, Some(request.id));
-            orders.push(Maintenance { namespace, name, port, reason: request.note, is_of_program: true, id });
+            orders.push(Maintenance { namespace, name, port, reason, is_of_program: true, id });
         }
         Ok(())
     }

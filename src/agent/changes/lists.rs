@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use crate::agent::checks::{Instance, Shown};
 use crate::agent::machine::Agent;
+use crate::api::service::agent_call::{AgentRequest, Read};
 use crate::api::service::catalog::InstanceRow;
 use crate::api::service::checks::{CheckRow, Owner};
 use crate::base::service::{CheckStatus, Definition, Program};
 use crate::state::service::DRAINED;
-use crate::wire::body::registration::{AgentServiceRequest, CONTENT_HASH, ServicePermissions, action};
+use crate::wire::body::registration::{CONTENT_HASH, ServicePermissions};
 use crate::wire::class::with_status;
 use crate::wire::entry::check::{CheckRecord, kind};
 use crate::wire::entry::service::InstanceDetails;
@@ -22,20 +23,19 @@ pub(super) const REFUSED: &str = "the node agent has this instance, but the serv
     log says which";
 
 /// Returns the instances that a read is about.
-pub(super) fn wanted<'a>(agent: &'a Agent, request: &AgentServiceRequest) -> impl Iterator<Item = &'a Instance> {
-    let (one, many) = match &*request.action {
-        action::READ_SERVICE | action::HEALTH_BY_ID => (agent.shown_as(&request.id), &[][..]),
-        _ => (None, agent.instances()),
+pub(super) fn wanted<'a>(agent: &'a Agent, read: &Read, subject: &str) -> impl Iterator<Item = &'a Instance> {
+    let (one, many) = match read {
+        Read::Service(_) | Read::HealthById => (agent.shown_as(subject), &[][..]),
+        Read::Services | Read::Checks | Read::HealthByName => (None, agent.instances()),
     };
-    let is_by_name = request.action == action::HEALTH_BY_NAME;
-    one.into_iter().chain(many.iter().filter(move |one| !is_by_name || one.definition.name == request.id))
+    one.into_iter().chain(many.iter().filter(move |one| *read != Read::HealthByName || one.definition.name == subject))
 }
 
 /// Answers a read with the instances and the checks that the caller may see. A filter is applied afterwards, on the
 /// handler pool.
 pub(super) fn render(
     agent: &Agent,
-    request: &AgentServiceRequest,
+    (read, request): (&Read, &AgentRequest),
     permissions: &ServicePermissions,
     is_loopback: bool,
 ) -> Result<Vec<u8>, String> {
@@ -46,28 +46,28 @@ pub(super) fn render(
         let one = &one.definition;
         (one.details().is_some() || one.namespace == permissions.namespace) && readable.contains(&one.name)
     };
-    let (mut visible, wanted) = (wanted(agent, request).filter(is_visible), &request.id);
-    let found = match &*request.action {
-        action::LIST_SERVICES => {
+    let (mut visible, wanted) = (wanted(agent, read, &request.id).filter(is_visible), &request.id);
+    let found = match read {
+        Read::Services => {
             let listed = visible.filter(|one| agent.checks().hidden_until(one).is_none());
             listed.map(|one| service(agent, &one.definition)).collect()
         }
-        action::LIST_CHECKS => {
+        Read::Checks => {
             let of_node = node_checks(agent, shown).into_iter().filter(|_| permissions.reads_node);
             of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect()
         }
-        action::READ_SERVICE => {
+        Read::Service(_) => {
             let instance =
                 visible.next().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
             let mut json = service(agent, &instance.definition).1;
             json[CONTENT_HASH] = content_hash(agent, &instance.definition).into();
             json
         }
-        action::HEALTH_BY_ID => {
+        Read::HealthById => {
             let unknown = || json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
             visible.next().map_or_else(unknown, |one| health(agent, one, permissions))
         }
-        _ => visible.map(|one| health(agent, one, permissions)).collect(),
+        Read::HealthByName => visible.map(|one| health(agent, one, permissions)).collect(),
     };
     Ok(found.to_string().into_bytes())
 }

@@ -24,12 +24,13 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::service::{Definition, Maintenance};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServicePermissions, action};
+use crate::wire::body::registration::{PermissionQuery, ServicePermissions};
 use crate::wire::class::with_status;
 
 pub(crate) use self::amendment::Amendment;
@@ -70,7 +71,7 @@ const BUSY: &str = "too many requests wait at the node agent; try again";
 #[derive(Debug, PartialEq)]
 pub(crate) enum CallStep {
     /// Send this question to a server in the caller's name, and pass the answer to [`Changes::on_permissions`].
-    Ask(Box<AgentServiceRequest>),
+    Ask(Box<PermissionQuery>),
     /// Answer with this JSON, which may be empty, or this error. A call with an accessor is audited.
     Answer(Result<Vec<u8>, String>, Option<String>),
 }
@@ -215,9 +216,10 @@ impl Changes {
     }
 
     /// Queues a program's call. Call [`Changes::advance`] next.
-    pub(crate) fn on_call(&mut self, now: Instant, id: CallId, request: AgentServiceRequest, peer: Peer) {
+    pub(crate) fn on_call(&mut self, now: Instant, id: CallId, request: AgentRequest, peer: Peer) {
         let refusal = (self.calls.len() >= PROGRAM_CALLS_MAX).then(|| BUSY.to_owned());
-        self.enqueue(Change::Program(Box::new(ProgramCall::new(id, request, peer))), now + PROGRAM_LIMIT, refusal);
+        let program = Box::new(ProgramCall { id, request, peer, ..ProgramCall::default() });
+        self.enqueue(Change::Program(program), now + PROGRAM_LIMIT, refusal);
     }
 
     /// Lets no read wait for a change any longer. Call [`Changes::advance`] next.
@@ -294,7 +296,7 @@ impl Changes {
         }
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Resolving) {
             if let Change::Program(program) = &mut call.change
-                && program.request.registration.extras.host == host
+                && program.host() == host
             {
                 program.set_address(address);
                 call.resume();
@@ -450,8 +452,8 @@ impl Changes {
                     orders::changed(before, instances, request).inspect(|_| lines.push(orders::log_line(request)))
                 }
                 Change::Program(program) => {
-                    let Some(order) = &program.order else { continue };
-                    Ok(orders::changed_by_program(before, instances, (order, program.request.is_on)))
+                    let Some((order, is_on)) = &program.order else { continue };
+                    Ok(orders::changed_by_program(before, instances, (order, *is_on)))
                 }
             };
             match changed {
@@ -495,13 +497,8 @@ impl Changes {
             Some((amended, amendment)) => (amended, NodeOutput::AmendRegistrations(amendment)),
             None => {
                 let all = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
-                (
-                    0,
-                    NodeOutput::SaveRegistrations(
-                        node_id,
-                        Registrations::new(all, None).with_files(draft.files.clone()),
-                    ),
-                )
+                let all = Registrations::new(all, None).with_files(draft.files.clone());
+                (0, NodeOutput::SaveRegistrations(node_id, all))
             }
         };
         step.actions.push(Action::Io(output));
@@ -516,18 +513,18 @@ impl Changes {
                 match stage {
                     Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
                     Stage::Asking => {
-                        let (registration, node_id) = (Registration::default(), agent.setup().id.clone());
-                        let request = AgentServiceRequest { registration, node_id, ..program.request.clone() };
-                        self.steps.push_back((program.id, CallStep::Ask(Box::new(request))));
+                        let (names, node_id) = (program.names.clone(), agent.setup().id.clone());
+                        let question = Box::new(PermissionQuery { names, node_id, ..program.request.question() });
+                        self.steps.push_back((program.id, CallStep::Ask(question)));
                         let of_read = if agent.is_cut_off { CUT_OFF_TIMEOUT } else { READ_TIMEOUT };
-                        let is_read = action::READS.contains(&&*program.request.action);
+                        let is_read = matches!(program.request.call, AgentCall::Read(_));
                         let timeout =
                             if is_read || (program.is_own && agent.is_cut_off) { of_read } else { SERVERS_TIMEOUT };
                         let can_go_on = program.remembered_permissions(agent).is_some()
                             || (program.is_own && !program.lacks_servers);
                         call.goes_on_at = can_go_on.then_some(step.now + timeout);
                     }
-                    Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
+                    Stage::Resolving if self.hosts.resolve(step, program.host()) => {
                         call.goes_on_at = Some(step.now + SERVERS_TIMEOUT);
                     }
                     Stage::Resolving => return Err(BUSY.to_owned()),

@@ -10,11 +10,12 @@ use crate::agent::checks::{Checks, Shown};
 use crate::agent::io::{NodeSetup, Permissions};
 use crate::agent::step::Channel;
 use crate::agent::tests::setup;
+use crate::api::service::agent_call::Read;
 use crate::base::rng::Rng;
 use crate::base::secret::Token;
 use crate::base::service::CheckStatus;
 use crate::base::time::WallTime;
-use crate::wire::body::registration::{OwnPermissions, OwnRule, RegisteredCheck, action, token_digest};
+use crate::wire::body::registration::{OwnPermissions, OwnRule, RegisteredCheck, Registration, token_digest};
 use crate::wire::msgpack::Msg;
 
 struct Rig {
@@ -83,7 +84,7 @@ impl Rig {
                         self.changes.on_resolved(&mut step, Some(&mut self.agent), &host, self.lookup.clone())
                     }
                     Action::Call { channel: Channel::Alias, body, .. } => {
-                        let is_known = AgentServiceRequest::from_bytes(&body).unwrap().query.auth_token == "alias";
+                        let is_known = PermissionQuery::from_bytes(&body).unwrap().query.auth_token == "alias";
                         let readable = if is_known { self.readable.clone() } else { Vec::new() };
                         let reply = ServicePermissions { readable, ..Default::default() };
                         self.agent.on_answer(&mut step, Channel::Alias, Ok(&reply.to_bytes()));
@@ -113,7 +114,7 @@ impl Rig {
         self.changes = Changes::default();
     }
 
-    fn call(&mut self, request: AgentServiceRequest) -> Result<Vec<u8>, String> {
+    fn call(&mut self, request: AgentRequest) -> Result<Vec<u8>, String> {
         self.changes.on_call(self.now, CallId(1), request, self.peer);
         loop {
             self.run(1);
@@ -135,16 +136,38 @@ impl Rig {
     }
 }
 
-fn register() -> AgentServiceRequest {
-    let check =
-        RegisteredCheck { id: "c".into(), ttl_millis: 10_000, remove_after_millis: 60_000, ..Default::default() };
-    let registration = Registration { id: "v".into(), name: "vault".into(), checks: vec![check], ..Default::default() };
-    AgentServiceRequest { action: action::REGISTER.into(), id: "v".into(), registration, ..Default::default() }
+fn request(call: AgentCall, id: &str) -> AgentRequest {
+    AgentRequest { call, id: id.into(), is_token_lent: false, query: Default::default() }
 }
 
-fn set(passes: bool) -> AgentServiceRequest {
-    let status = if passes { "passing" } else { "critical" }.to_owned();
-    AgentServiceRequest { action: action::SET_CHECK.into(), id: "c".into(), status, ..Default::default() }
+fn register_as(registration: Registration) -> AgentRequest {
+    let id = registration.id.clone();
+    request(AgentCall::Register(Box::new(registration), false), &id)
+}
+
+fn register() -> AgentRequest {
+    let check =
+        RegisteredCheck { id: "c".into(), ttl_millis: 10_000, remove_after_millis: 60_000, ..Default::default() };
+    register_as(Registration { id: "v".into(), name: "vault".into(), checks: vec![check], ..Default::default() })
+}
+
+/// Returns the instance that a request registers.
+fn given(request: &mut AgentRequest) -> &mut Registration {
+    let AgentCall::Register(registration, _) = &mut request.call else { panic!("no registration") };
+    registration
+}
+
+fn deregister() -> AgentRequest {
+    request(AgentCall::Deregister, "v")
+}
+
+fn maintain(id: &str, is_on: bool) -> AgentRequest {
+    request(AgentCall::Maintain(is_on.then(String::new)), id)
+}
+
+fn set(passes: bool) -> AgentRequest {
+    let status = if passes { CheckStatus::Passing } else { CheckStatus::Critical };
+    request(AgentCall::SetCheck(status, String::new()), "c")
 }
 
 #[test]
@@ -172,7 +195,7 @@ fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
     rig.call(register()).unwrap();
     rig.call(set(true)).unwrap();
     rig.disk = Err("full".into());
-    for request in [AgentServiceRequest { action: action::DEREGISTER.into(), ..register() }, set(false)] {
+    for request in [deregister(), set(false)] {
         assert!(rig.call(request).unwrap_err().ends_with("full") && rig.changes.fault().is_some());
     }
     assert_eq!(rig.health(), Some(CheckStatus::Critical));
@@ -245,7 +268,7 @@ fn repeated_restarts_and_a_reboot_do_not_prolong_a_ttl() {
 fn a_warning_survives_a_restart_and_expires_like_a_pass() {
     let mut rig = Rig::new();
     rig.call(register()).unwrap();
-    rig.call(AgentServiceRequest { status: "warning".into(), note: "slow".into(), ..set(true) }).unwrap();
+    rig.call(request(AgentCall::SetCheck(CheckStatus::Warning, "slow".into()), "c")).unwrap();
     for (status, output) in [(CheckStatus::Warning, "slow"), (CheckStatus::Critical, "the TTL has expired")] {
         rig.restart_after(1);
         rig.run(1);
@@ -275,7 +298,8 @@ fn changes_of_operators_and_programs_take_turns() {
 #[test]
 fn a_host_name_is_resolved_again_and_keeps_its_address_when_that_fails() {
     let (mut rig, mut request) = (Rig::new(), register());
-    (request.registration.extras.host, request.registration.checks) = ("db.example".into(), Vec::new());
+    given(&mut request).extras.host = "db.example".into();
+    given(&mut request).checks.clear();
     rig.call(request.clone()).unwrap();
     assert!(rig.file.0.services[0].extras.is_unresolved);
     for (lookup, address, saves) in [("192.0.2.1", 1, 2), ("192.0.2.1", 1, 2), ("192.0.2.2", 2, 3), ("", 2, 3)] {
@@ -298,12 +322,7 @@ fn a_read_does_not_wait_for_servers_that_are_known_to_be_gone() {
     let agent = Agent::new(Instant::ZERO, Default::default(), setup, Checks::default());
     let agent = agent.with_permissions(Some(Permissions(Box::new(permissions))));
     let mut rig = Rig { agent, has_leader: false, ..Rig::new() };
-    rig.changes.on_call(
-        rig.now,
-        CallId(1),
-        AgentServiceRequest { action: action::LIST_CHECKS.into(), ..Default::default() },
-        rig.peer,
-    );
+    rig.changes.on_call(rig.now, CallId(1), request(AgentCall::Read(Read::Checks), ""), rig.peer);
     rig.run(1);
     assert!(matches!(rig.changes.poll_step(), Some((_, CallStep::Ask(_)))));
     assert!(matches!(rig.changes.poll_step(), Some((_, CallStep::Answer(Ok(_), _)))));
@@ -332,7 +351,7 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
         setup.service_token = Some(Token(in_file.into()));
         let agent = Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::default());
         (rig.agent, rig.has_leader) = (agent.with_permissions(Some(Permissions(Box::new(permissions.clone())))), false);
-        (request.query.auth_token, request.registration.name) = (token.into(), name.into());
+        (request.query.auth_token, given(&mut request).name) = (token.into(), name.into());
         assert_eq!(
             (rig.call(request).is_ok(), rig.file.0.services.len()),
             (is_stored, is_stored.into()),
@@ -353,7 +372,7 @@ fn a_drain_is_remembered_across_a_restart_without_servers() {
     let Some(Action::Io(NodeOutput::SavePermissions(saved))) = step.actions.pop() else { panic!("nothing is saved") };
     rig.restart_after(1);
     (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(saved)), false);
-    let read = AgentServiceRequest { action: action::HEALTH_BY_NAME.into(), id: "web".into(), ..Default::default() };
+    let read = request(AgentCall::Read(Read::HealthByName), "web");
     let health = String::from_utf8(rig.call(read).unwrap()).unwrap();
     assert!(health.contains(crate::state::service::DRAINED), "{health}");
 }
@@ -365,7 +384,7 @@ fn a_local_network_registers_instances_but_cannot_withdraw_the_machine() {
     rig.call(register()).unwrap();
     let configured = rig.agent.consul_id(&rig.agent.instances()[0].definition);
     for (id, is_allowed) in [(register().id, true), (String::new(), false), (configured, false)] {
-        let request = AgentServiceRequest { action: action::MAINTAIN.into(), id, is_on: true, ..Default::default() };
+        let request = maintain(&id, true);
         assert_eq!(
             rig.call(request).err().map(|why| why.ends_with("only over loopback")),
             (!is_allowed).then_some(true)
@@ -375,23 +394,23 @@ fn a_local_network_registers_instances_but_cannot_withdraw_the_machine() {
 
 #[test]
 fn a_read_of_one_service_needs_no_permission_for_the_others() {
-    for (action, count) in [(action::LIST_SERVICES, 1), (action::HEALTH_BY_NAME, 0), (action::READ_SERVICE, 0)] {
+    for (read, count) in [(Read::Services, 1), (Read::HealthByName, 0), (Read::Service(String::new()), 0)] {
         let mut rig = Rig::new();
-        let request = AgentServiceRequest { action: action.into(), id: "other".into(), ..Default::default() };
+        let request = request(AgentCall::Read(read.clone()), "other");
         rig.changes.on_call(rig.now, CallId(1), request, rig.peer);
         rig.run(1);
-        let Some((_, CallStep::Ask(asked))) = rig.changes.poll_step() else { panic!("{action}") };
-        assert_eq!(asked.names.len().min(1), count, "{action}");
+        let Some((_, CallStep::Ask(asked))) = rig.changes.poll_step() else { panic!("{read:?}") };
+        assert_eq!(asked.names.len().min(1), count, "{read:?}");
     }
 }
 
 #[test]
 fn a_change_among_many_instances_is_appended_and_survives_a_restart() {
     let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
-    let numbered = |nth: u64, mut request: AgentServiceRequest| {
+    let numbered = |nth: u64, mut request: AgentRequest| {
         request.id = format!("{}{nth}", request.id);
-        request.registration.id.clone_from(&request.id);
-        for check in &mut request.registration.checks {
+        if let AgentCall::Register(new, _) = &mut request.call {
+            let check = &mut new.checks[0];
             (check.id, check.ttl_millis, check.remove_after_millis) = (format!("c{nth}"), 10_000_000, 0);
         }
         request
@@ -399,8 +418,7 @@ fn a_change_among_many_instances_is_appended_and_survives_a_restart() {
     (0..60).for_each(|nth| _ = rig.call(numbered(nth, register())).unwrap());
     let (saves, amendments) = (rig.saves, rig.amendments);
     for _ in 0..200 {
-        let gone = AgentServiceRequest { action: action::DEREGISTER.into(), id: "v".into(), ..Default::default() };
-        let request = [register(), register(), gone, set(true), set(false)][rng.below(5) as usize].clone();
+        let request = [register(), register(), deregister(), set(true), set(false)][rng.below(5) as usize].clone();
         let _ = rig.call(numbered(rng.below(60), request));
         let registered = rig.agent.checks().registered().filter_map(|one| registration_of(one));
         let without_times = |mut one: Registration| {

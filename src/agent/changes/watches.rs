@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::machine::Agent;
+use crate::api::service::agent_call::{AgentCall, Read};
 use crate::base::id::CallId;
 use crate::base::service::{Definition, SERVICES_PER_NODE_MAX};
 use crate::base::time::Instant;
@@ -83,7 +84,8 @@ impl Watches {
         }
         let ended = Vec::from_iter(self.ends.iter().take_while(|(at, _)| *at <= now).take(most).map(|(_, id)| *id));
         let mut calls = Vec::from_iter(ended.into_iter().filter_map(|id| self.remove(id)));
-        calls.iter_mut().for_each(|call| (call.request.note, call.permissions) = (String::new(), None));
+        let at_once = || AgentCall::Read(Read::Service(String::new()));
+        calls.iter_mut().for_each(|call| (call.request.call, call.permissions) = (at_once(), None));
         calls
     }
 }

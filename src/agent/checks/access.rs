@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::requests::decode;
+use crate::api::service::agent_call::{AgentCall, AgentRequest, Read};
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, CheckKind, Definition};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::state::acl::rules::published_by_rules;
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, OwnPermissions, ServicePermissions, action, token_digest};
+use crate::wire::body::registration::{OwnPermissions, PermissionQuery, ServicePermissions, token_digest};
 use crate::wire::msgpack::Msg;
 
 use super::Checks;
@@ -40,8 +41,8 @@ impl AliasAccess {
     /// Returns the arguments of Holdfast.AgentService.
     pub(super) fn to_request(&self, region: &str) -> Arc<[u8]> {
         let query = QueryOptions { region: region.to_owned(), auth_token: self.token.0.clone(), ..Default::default() };
-        let (action, names) = (action::LIST_CHECKS.to_owned(), vec![self.service.clone()]);
-        AgentServiceRequest { action, names, query, ..AgentServiceRequest::default() }.to_shared()
+        let read = AgentRequest { call: AgentCall::Read(Read::Checks), query, ..AgentRequest::default() };
+        PermissionQuery { names: vec![self.service.clone()], ..read.question() }.to_shared()
     }
 }
 

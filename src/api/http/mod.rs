@@ -23,6 +23,7 @@ mod ui;
 use std::sync::Arc;
 
 use crate::api::outcome::Redacted;
+use crate::api::service::agent_call::AgentRequest;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
@@ -63,6 +64,8 @@ pub(crate) enum Plan {
         marks: SessionFields,
         /// Options for rendering the result.
         view: RenderOptions,
+        /// The call for the node agent, if `body` is only its question about the caller.
+        for_agent: Option<Box<AgentRequest>>,
     },
     /// A streaming call whose messages become the body.
     Stream {
@@ -261,8 +264,8 @@ fn with_session_fields(plan: Plan, request: &HttpRequest) -> PlanResult {
     let wrong = |text: String| refusal(400, &text);
     let heads = SessionHeaders::read(&request.headers).map_err(wrong)?;
     match plan {
-        Plan::Call { method, body, view, .. } => {
-            Ok(Plan::Call { method, body, marks: heads.marks(method).map_err(wrong)?, view })
+        Plan::Call { method, body, view, for_agent, .. } => {
+            Ok(Plan::Call { method, body, marks: heads.marks(method).map_err(wrong)?, view, for_agent })
         }
         Plan::Stream { method, .. } | Plan::Upload { method, .. } => {
             heads.refuse_all(method.name).map_err(wrong)?;

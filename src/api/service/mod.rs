@@ -1,5 +1,6 @@
 //! Service discovery: Nomad's `ServiceRegistration.*` methods, and `Holdfast.Service*`.
 
+pub(crate) mod agent_call;
 pub(crate) mod agentless;
 pub(crate) mod catalog;
 pub(crate) mod checks;

@@ -16,6 +16,7 @@ use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::kv::write::too_large;
 use crate::api::methods::FOREIGN;
 use crate::api::outcome::ReplyResult;
+use crate::api::service::agent_call::AgentRequest;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
@@ -62,6 +63,9 @@ pub(in crate::server) enum HttpWork {
         view: RenderOptions,
         /// The request, if it is too large to parse here. `body` then holds only the outline of the arguments.
         unparsed: Option<Box<HttpRequest>>,
+        for_agent: Option<Box<AgentRequest>>,
+        /// The memory that the call holds.
+        bytes: usize,
     },
     /// A streaming call.
     Stream(HttpCall),
@@ -124,12 +128,14 @@ impl StreamContext<'_> {
                 let gzip = paths::accepts_gzip(&request);
                 Some(HttpWork::Metrics(Scrape { prometheus, pretty, gzip, is_counted: false, scraper }))
             }
-            Plan::Call { method, body, marks, view } => {
+            Plan::Call { method, body, marks, view, for_agent } => {
                 let Some(body) = patch_request(body, &request, &marks) else {
                     self.http_fail(conn, "internal error");
                     return None;
                 };
-                Some(HttpWork::Call { method, body, view, unparsed: needs_body.then(|| Box::new(request)) })
+                let bytes = body.len() + if needs_body || for_agent.is_some() { request.body.len() } else { 0 };
+                let unparsed = needs_body.then(|| Box::new(request));
+                Some(HttpWork::Call { method, body, view, unparsed, for_agent, bytes })
             }
             Plan::Stream { method, argument, body } => Some(HttpWork::Stream(HttpCall {
                 method,

@@ -58,7 +58,7 @@ impl LargeRequest {
     fn plan(&self, request: &HttpRequest, info: &HttpInfo) -> Result<ParsedRequest, HttpReply> {
         let call = match paths::plan(request, info) {
             Plan::Reply(reply) => return Err(reply),
-            Plan::Call { method, body, marks, view } => {
+            Plan::Call { method, body, marks, view, .. } => {
                 patch_request(body, request, &marks).map(|body| self.read(method, &body, 0, Some(view)))
             }
             // No such route reads a body.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::api::outcome::{Reply, ReplyResult};
+use crate::api::service::agent_call::AgentCall;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::server::calls::audit;
@@ -13,11 +14,9 @@ use crate::server::io::{Output, ServicesReload, Token};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::action;
 use crate::wire::class::with_status;
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Bytes, Msg};
-use crate::wire::patch::text_at;
 
 /// Longest wait for the files to be read, which may be on a disk that hangs.
 const RELOAD_WAIT: Duration = Duration::from_secs(30);
@@ -126,10 +125,8 @@ impl Reloads {
         for id in served.into_iter().flatten() {
             if is_waiting(cx.calls, id) {
                 let Some(active) = cx.calls.active(id) else { continue };
-                let (accessor, sets_token) = (
-                    std::mem::take(&mut active.accessor),
-                    text_at(&active.query.body, &["Op"]) == Some(action::SET_TOKEN),
-                );
+                let accessor = std::mem::take(&mut active.accessor);
+                let sets_token = active.for_agent.as_ref().is_some_and(|it| matches!(it.call, AgentCall::SetToken(_)));
                 let error = result.as_ref().err().map(|why| with_status(400, why));
                 audit::relay_command(cx, id, accessor, error.as_deref().unwrap_or_default());
                 let unread = result.as_ref().ok().and_then(Option::as_ref).filter(|_| !sets_token);

@@ -20,6 +20,7 @@ use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::entry::Command;
+use crate::wire::methods::AgentService;
 
 /// Largest reply that is always copied to its connection, in bytes.
 const TINY_BYTES: usize = 2 * 1024;
@@ -61,7 +62,7 @@ impl Budget {
         let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
         let Some(query) = query else { return ControlFlow::Continue(None) };
         // An agent answers this method itself. Routing the call again would yield the servers' reply to its question.
-        let is_local = query.method.access == Access::Local || query.method.row().at_agent;
+        let is_local = query.method.access == Access::Local || query.method.is(AgentService);
         let is_read = !is_local && matches!(query.method.access, Access::Read | Access::LocalRegion);
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),

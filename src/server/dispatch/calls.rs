@@ -142,8 +142,7 @@ impl Server {
             None => {}
             Some(HttpWork::Metrics(scrape)) => self.scrape(now, conn, scrape),
             Some(HttpWork::Body) => self.demand_body(now, conn),
-            Some(HttpWork::Call { method, body, view, unparsed }) => {
-                let bytes = body.len() + unparsed.as_ref().map_or(0, |request| request.body.len());
+            Some(HttpWork::Call { method, body, view, unparsed, for_agent, bytes }) => {
                 let Some(caller) = self.conns.caller_of(conn) else { return };
                 let id =
                     handlers::begin(context!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
@@ -154,8 +153,8 @@ impl Server {
                 if !self.budget.charge_call(context!(self, now), id, bytes) {
                     return;
                 }
-                if method.row().at_agent && self.relay.is_some() {
-                    return self.call_agent(now, id);
+                if let Some(request) = for_agent.filter(|_| self.relay.is_some()) {
+                    return self.call_agent(now, id, *request);
                 }
                 self.watch_lookup(now, id, lookups::END_AFTER);
                 self.calls.resume(id, Next::Route);

@@ -16,6 +16,7 @@ use crate::api::Caller;
 use crate::api::audit::{Extract, WrittenObjects};
 use crate::api::http::RenderOptions;
 use crate::api::outcome::Finish;
+use crate::api::service::agent_call::AgentRequest;
 use crate::base::id::{CallId, ConnId, Index, StreamId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -98,6 +99,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) unparsed: Option<Box<HttpRequest>>,
     /// Whether `unparsed` is only the head of the request.
     pub(in crate::server) lacks_body: bool,
+    /// A call for the node agent that is about the process, and not about its services.
+    pub(in crate::server) for_agent: Option<Box<AgentRequest>>,
     /// The details of a large request for the audit log.
     pub(in crate::server) audit: Option<Box<Extract>>,
     /// The hash of a large write's body, for its fingerprint.
@@ -204,6 +207,7 @@ impl ActiveCall {
             since,
             last_run: false,
             unparsed: None,
+            for_agent: None,
             lacks_body: false,
             audit: None,
             step,

@@ -1,7 +1,6 @@
 //! The services that programs register at their node agent through Consul's API, and Holdfast.AgentService.
 //!
-//! The agent serves that method itself. It asks a server only about the names concerned, and that replies with the caller's
-//! permissions for them.
+//! With that method, an agent asks a server what the caller of one of its own routes may do.
 
 use std::collections::BTreeMap;
 
@@ -13,41 +12,12 @@ use crate::wire_structs;
 
 use super::query::QueryOptions;
 
-/// The field of an instance for whose change a read waits, if the read has its present value as its note.
+/// The field of an instance for whose change a read waits, if the read names its present value.
 pub(crate) const CONTENT_HASH: &str = "ContentHash";
 /// Maximum length of an instance's token. Without ACLs any text is accepted, and every publication repeats it.
 pub(crate) const TOKEN_BYTES_MAX: usize = 1024;
-
-/// The values of [`AgentServiceRequest::action`].
-pub(crate) mod action {
-    pub(crate) const REGISTER: &str = "register";
-    pub(crate) const DEREGISTER: &str = "deregister";
-    pub(crate) const MAINTAIN: &str = "maintain";
-    pub(crate) const ADD_CHECK: &str = "add-check";
-    pub(crate) const REMOVE_CHECK: &str = "remove-check";
-    pub(crate) const SET_CHECK: &str = "set-check";
-    /// Reads the files of `node.services_dir` again.
-    pub(crate) const RELOAD: &str = "reload";
-    /// Joins the server whose address is in the note.
-    pub(crate) const JOIN: &str = "join";
-    /// Leaves the cluster, and stops the process.
-    pub(crate) const LEAVE: &str = "leave";
-    /// Makes the secret in the note the default token, or ends such an order if that is empty.
-    pub(crate) const SET_TOKEN: &str = "set-token";
-    /// The actions that need the caller's own token with the permission to write the agent.
-    pub(crate) const ON_AGENT: [&str; 3] = [JOIN, LEAVE, SET_TOKEN];
-    /// Asks whether the caller may read the metrics of the process.
-    pub(crate) const READ_METRICS: &str = "read-metrics";
-    /// Answers with the JSON in the note, which loses its `Meta` unless the caller may read the node or the agent.
-    pub(crate) const READ_SELF: &str = "read-self";
-    pub(crate) const LIST_SERVICES: &str = "list-services";
-    pub(crate) const LIST_CHECKS: &str = "list-checks";
-    pub(crate) const READ_SERVICE: &str = "read-service";
-    pub(crate) const HEALTH_BY_ID: &str = "health-by-id";
-    pub(crate) const HEALTH_BY_NAME: &str = "health-by-name";
-    /// The actions that change nothing.
-    pub(crate) const READS: [&str; 5] = [LIST_SERVICES, LIST_CHECKS, READ_SERVICE, HEALTH_BY_ID, HEALTH_BY_NAME];
-}
+/// The only [`PermissionQuery::action`] that changes a server's reply.
+pub(crate) const DEREGISTER: &str = "deregister";
 
 wire_structs! {
     /// A registered instance. The names of the Rust fields are those of the agent's file.
@@ -128,28 +98,15 @@ wire_structs! {
         renewed_at: i64 = "RenewedAt",
     }
 
-    /// Arguments of Holdfast.AgentService. A server reads only `action`, `id`, `names`, `node_id` and
-    /// `query`.
-    pub struct AgentServiceRequest {
-        /// One of [`action`].
+    /// Arguments of Holdfast.AgentService.
+    pub struct PermissionQuery {
+        /// The name of the call that the agent has received, and its subject.
         action: String = "Op",
-        /// The ID of the instance, which is empty for the node; or that of the check to set or remove; or the name to read.
-        /// For a reload, a join, a departure and the metrics, the name of the agent.
         id: String = "ID",
-        /// The instance to register, or only the check to add.
-        registration: Registration = "Registration",
-        /// The word for the status that a check gets.
-        status: String = "Status",
-        /// Whether the maintenance begins, or a registration removes the checks that it lacks.
-        is_on: bool = "On",
-        /// The output of the check, the reason for the maintenance, the address to join, or the default token.
-        note: String = "Note",
         /// The services for which the caller's permissions are wanted.
         names: Vec<String> = "Names",
         /// The ID of the agent's node.
         node_id: String = "NodeID",
-        /// Whether the caller has sent no token, so that the one in `query` is that of `consul.token_file`.
-        is_token_lent: bool = "Lent",
         /// Whether the agent's own `consul.default_policy` is deny, which then overrides that of the servers.
         denies_by_default: bool = "DeniesByDefault",
         ..query: QueryOptions,
@@ -210,12 +167,7 @@ wire_structs! {
 
 /// Returns the SHA-256 digest of a token in hexadecimal.
 pub(crate) fn token_digest(token: &str) -> String {
-    let sum = digest(&SHA256, token.as_bytes());
-    sum.as_ref()
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|it| char::from_digit(it.into(), 16))
-        .collect()
+    hex::encode(digest(&SHA256, token.as_bytes()))
 }
 
 impl RegisteredCheck {

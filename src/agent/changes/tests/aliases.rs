@@ -9,17 +9,16 @@ fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
     let alias = |id: &str, of: &str| {
         let check = RegisteredCheck { id: format!("{id}-{of}"), alias_service: of.into(), ..Default::default() };
         let registration = Registration { id: id.into(), name: id.into(), checks: vec![check], ..Default::default() };
-        AgentServiceRequest { id: id.into(), registration, ..alias_and_target("alias")[0].clone() }
+        AgentRequest { query: alias_and_target("alias")[0].query.clone(), ..register_as(registration) }
     };
     rig.readable = vec!["b".into(), "vault".into()];
-    let removal = AgentServiceRequest { action: action::DEREGISTER.into(), ..register() };
     let (passing, critical) = (CheckStatus::Passing, CheckStatus::Critical);
     for (request, status) in [
         (alias("a", "b"), critical),
         (alias("b", "v"), critical),
         (register(), critical),
         (set(true), passing),
-        (removal, critical),
+        (deregister(), critical),
     ] {
         rig.call(request).unwrap();
         rig.run(2);
@@ -33,11 +32,11 @@ fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
 }
 
 /// Returns the registrations of an instance with an alias and this token, and of the passing instance that it follows.
-fn alias_and_target(token: &str) -> [AgentServiceRequest; 2] {
+fn alias_and_target(token: &str) -> [AgentRequest; 2] {
     let check = RegisteredCheck { id: "a".into(), alias_service: "v".into(), ..Default::default() };
-    let registration = Registration { name: "a".into(), checks: vec![check], ..Default::default() };
-    let (mut alias, mut target) = (AgentServiceRequest { id: "a".into(), registration, ..register() }, register());
-    (alias.query.auth_token, target.registration.checks) = (token.into(), Vec::new());
+    let registration = Registration { id: "a".into(), name: "a".into(), checks: vec![check], ..Default::default() };
+    let (mut alias, mut target) = (register_as(registration), register());
+    (alias.query.auth_token, given(&mut target).checks) = (token.into(), Vec::new());
     [alias, target]
 }
 
@@ -60,10 +59,10 @@ fn an_alias_follows_only_what_its_token_may_read() {
         rig.has_leader = true;
         rig.run(1);
     }
-    rig.call(AgentServiceRequest { action: action::DEREGISTER.into(), ..register() }).unwrap();
+    rig.call(deregister()).unwrap();
     rig.run(1);
     assert_eq!(rig.file.0.services[0].checks[0].alias_readable.as_deref(), Some("vault"), "the instance may return");
-    target.registration.name = "other".into();
+    given(&mut target).name = "other".into();
     rig.call(target).unwrap();
     rig.run(1);
     assert_eq!(rig.health(), critical, "the verdict was for another service");
@@ -99,7 +98,7 @@ fn an_alias_keeps_its_token_when_another_token_registers_its_instance() {
     rig.readable = vec!["vault".into()];
     rig.call(alias.clone()).and_then(|_| rig.call(target)).unwrap();
     rig.run(1);
-    (alias.query.auth_token, alias.registration.checks) = ("broader".into(), Vec::new());
+    (alias.query.auth_token, given(&mut alias).checks) = ("broader".into(), Vec::new());
     rig.call(alias).unwrap();
     assert_eq!(rig.file.0.services[0].checks[0].alias_token, "alias");
 }
@@ -122,9 +121,8 @@ fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_ins
 #[test]
 fn a_renamed_check_does_not_get_the_id_of_an_alias() {
     let (mut rig, [mut alias, mut target]) = (Rig::new(), alias_and_target("alias"));
-    alias.registration.checks[0] =
-        RegisteredCheck { id: "c:v".into(), alias_service: "t".into(), ..Default::default() };
-    (target.id, target.registration.id, target.registration.name) = ("t".into(), "t".into(), "a".into());
+    given(&mut alias).checks[0] = RegisteredCheck { id: "c:v".into(), alias_service: "t".into(), ..Default::default() };
+    (target.id, given(&mut target).name) = ("t".into(), "a".into());
     [alias, target, register()].into_iter().for_each(|request| drop(rig.call(request).unwrap()));
     // A file takes the ID of the check of "v", which becomes a failing check with another ID.
     let mut setup = setup();

@@ -5,9 +5,9 @@ use serde_json::Value;
 use crate::api::http::Plan;
 use crate::api::http::reply::{json_bytes_reply, refusal, text_reply};
 use crate::api::http::routes::PlanResult;
+use crate::api::service::agent_call::{AgentCall, AgentRequest, Read};
 use crate::base::service::{CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, action};
 use crate::wire::http::HttpReply;
 use crate::wire::methods::{self};
 
@@ -22,9 +22,9 @@ impl ConsulRequest<'_> {
     pub(super) fn agent(&self, rest: &str) -> PlanResult {
         let mut parts = rest.splitn(3, '/');
         let [kind, verb, id] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        let action = match (kind, verb, id) {
-            ("services", "", "") => return self.agent_list(action::LIST_SERVICES),
-            ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
+        match (kind, verb, id) {
+            ("services", "", "") => return self.agent_list(Read::Services),
+            ("checks", "", "") => return self.agent_list(Read::Checks),
             ("leave", "", "") => return self.leave(),
             ("token", "default" | "acl_token", "") => return self.set_default_token(),
             ("token", "agent" | "acl_agent_token" | "replication" | "acl_replication_token", "") => {
@@ -33,109 +33,105 @@ impl ConsulRequest<'_> {
             ("join", address, "") => return self.join(address),
             ("force-leave", node, "") => return self.force_leave(node),
             ("health", "service", _) => return self.agent_health(id),
-            ("maintenance", "", "") | ("service", "maintenance", _) => action::MAINTAIN,
-            ("reload", "", "") => action::RELOAD,
-            ("service", "register", "") => action::REGISTER,
-            ("service", "deregister", _) => action::DEREGISTER,
+            ("maintenance" | "reload", "", "") | ("service" | "check", "register", "") => {}
+            ("service", "maintenance" | "deregister", _) => {}
             ("service", ..) => return self.agent_service(rest.strip_prefix("service/").unwrap_or_default()),
-            ("check", "register", "") => action::ADD_CHECK,
-            ("check", "deregister", _) => action::REMOVE_CHECK,
-            ("check", "pass" | "warn" | "fail" | "update", _) => action::SET_CHECK,
+            ("check", "deregister" | "pass" | "warn" | "fail" | "update", _) => {}
             _ => return Err(self.not_served()),
-        };
+        }
         self.only("PUT")?;
         if !self.info.has_node {
             return Err(refusal(501, NO_AGENT));
         }
-        let mut call = self.agent_request(action, id);
+        let change = |call, id: &str| self.call_agent(self.agent_request(call, id), ConsulRendering::Agent);
         let body = &self.request.body;
-        match action {
-            action::REGISTER => {
-                call.registration = registration::parse(body, registration::service)?;
-                (call.id, call.is_on) = (call.registration.id.clone(), self.switch("replace-existing-checks")?);
+        match (kind, verb) {
+            ("service", "register") => {
+                let new = Box::new(registration::parse(body, registration::service)?);
+                let id = new.id.clone();
+                change(AgentCall::Register(new, self.switch("replace-existing-checks")?), &id)
             }
-            action::ADD_CHECK => {
+            ("check", "register") => {
                 let (id, check) = registration::parse(body, check::lone)?;
-                (call.id, call.registration.checks) = (id, vec![check]);
+                change(AgentCall::AddChecks(vec![check]), &id)
             }
-            action::RELOAD => self.info.agent.node_name().clone_into(&mut call.id),
-            _ if id.is_empty() && kind != "maintenance" => return Err(refusal(400, &format!("Missing {kind} ID"))),
-            action::MAINTAIN if self.query.non_empty("enable").is_none() => {
-                return Err(refusal(400, "Missing value for enable"));
+            ("reload", _) => self.call_about_agent(AgentCall::Reload),
+            _ if id.is_empty() && kind != "maintenance" => Err(refusal(400, &format!("Missing {kind} ID"))),
+            ("maintenance", _) | (_, "maintenance") => {
+                self.query.non_empty("enable").ok_or_else(|| refusal(400, "Missing value for enable"))?;
+                change(AgentCall::Maintain(self.switch("enable")?.then(|| self.query.text("reason"))), id)
             }
-            action::MAINTAIN => (call.is_on, call.note) = (self.switch("enable")?, self.query.text("reason")),
-            action::REMOVE_CHECK => {
-                let of_service = id.strip_prefix(SERVICE_MAINTENANCE).filter(|id| !id.is_empty());
-                if let Some(owner) = of_service.or((id == NODE_MAINTENANCE).then_some("")) {
-                    call = self.agent_request(action::MAINTAIN, owner);
-                }
-            }
-            action::SET_CHECK => {
+            ("service", _) => change(AgentCall::Deregister, id),
+            (_, "deregister") if id == NODE_MAINTENANCE => change(AgentCall::Maintain(None), ""),
+            (_, "deregister") => match id.strip_prefix(SERVICE_MAINTENANCE).filter(|id| !id.is_empty()) {
+                Some(owner) => change(AgentCall::Maintain(None), owner),
+                None => change(AgentCall::RemoveCheck, id),
+            },
+            _ => {
                 let (status, output) = match verb {
                     "update" => registration::parse(body, check::update)?,
                     "pass" => (CheckStatus::Passing, self.query.text("note")),
                     "warn" => (CheckStatus::Warning, self.query.text("note")),
                     _ => (CheckStatus::Critical, self.query.text("note")),
                 };
-                (call.status, call.note) = (status.as_str().to_owned(), output);
+                change(AgentCall::SetCheck(status, output), id)
             }
-            _ => {}
         }
-        self.call(methods::AgentService, &call, ConsulRendering::Agent)
     }
 
-    fn agent_list(&self, action: &str) -> PlanResult {
+    fn agent_list(&self, read: Read) -> PlanResult {
         if !self.info.has_node {
             return self.constant("{}".to_owned());
         }
         self.only("GET")?;
-        let mut call = self.agent_request(action, "");
-        call.query.filter = self.query.text("filter");
-        self.call(methods::AgentService, &call, ConsulRendering::Agent)
+        let mut request = self.agent_request(AgentCall::Read(read), "");
+        request.query.filter = self.query.text("filter");
+        self.call_agent(request, ConsulRendering::Agent)
     }
 
     fn agent_service(&self, id: &str) -> PlanResult {
-        self.agent_read(action::READ_SERVICE, id, ConsulRendering::AgentService)
+        self.agent_read(Read::Service(self.query.text("hash")), id, ConsulRendering::AgentService)
     }
 
     fn agent_health(&self, rest: &str) -> PlanResult {
-        let (action, wanted) = match rest.split_once('/') {
-            Some(("name", name)) => (action::HEALTH_BY_NAME, name),
-            Some(("id", id)) => (action::HEALTH_BY_ID, id),
+        let (read, wanted) = match rest.split_once('/') {
+            Some(("name", name)) => (Read::HealthByName, name),
+            Some(("id", id)) => (Read::HealthById, id),
             _ => return Err(self.not_served()),
         };
         let accepts_text = self.request.header("accept").is_some_and(|kinds| kinds.starts_with("text/plain"));
         let is_text = self.query.non_empty("format").map_or(accepts_text, |format| format == "text");
-        self.agent_read(action, wanted, ConsulRendering::AgentHealth { is_text })
+        self.agent_read(read, wanted, ConsulRendering::AgentHealth { is_text })
     }
 
     /// Plans a read of the instances with one ID or name.
-    fn agent_read(&self, action: &str, wanted: &str, kind: ConsulRendering) -> PlanResult {
+    fn agent_read(&self, read: Read, wanted: &str, kind: ConsulRendering) -> PlanResult {
         self.only("GET")?;
         match wanted {
             "" => Err(refusal(400, "Missing service ID or name")),
             _ if !self.info.has_node => Err(refusal(404, NO_AGENT)),
             _ => {
-                let mut call = self.agent_request(action, wanted);
-                if action == action::READ_SERVICE {
-                    (call.note, call.query.max_query_time) = (self.query.text("hash"), self.query.wait()?);
-                }
-                self.call(methods::AgentService, &call, kind)
+                let wait = if let Read::Service(_) = read { self.query.wait()? } else { 0 };
+                let mut request = self.agent_request(AgentCall::Read(read), wanted);
+                request.query.max_query_time = wait;
+                self.call_agent(request, kind)
             }
         }
     }
 
-    pub(super) fn agent_request(&self, action: &str, id: &str) -> AgentServiceRequest {
+    pub(super) fn agent_request(&self, call: AgentCall, id: &str) -> AgentRequest {
         let (region, auth_token) = (self.info.region.to_string(), self.token());
         let is_token_lent = !auth_token.is_empty() && token_in(self.request, &self.query).is_empty();
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
-        AgentServiceRequest {
-            action: action.to_owned(),
-            id: id.to_owned(),
-            query,
-            is_token_lent,
-            ..AgentServiceRequest::default()
+        AgentRequest { call, id: id.to_owned(), is_token_lent, query }
+    }
+
+    pub(super) fn call_agent(&self, request: AgentRequest, kind: ConsulRendering) -> PlanResult {
+        let mut plan = self.call(methods::AgentService, &request.question(), kind)?;
+        if let Plan::Call { for_agent, .. } = &mut plan {
+            *for_agent = Some(Box::new(request));
         }
+        Ok(plan)
     }
 }
 

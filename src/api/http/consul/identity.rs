@@ -12,9 +12,8 @@ use crate::api::http::reply::json_reply;
 use crate::api::http::routes::PlanResult;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::outcome::Redacted;
+use crate::api::service::agent_call::AgentCall;
 use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION, Member};
-use crate::wire::body::registration::action;
-use crate::wire::methods::{self};
 
 use super::{ConsulRendering, ConsulRequest};
 
@@ -108,8 +107,8 @@ impl ConsulRequest<'_> {
         if info.is_loopback || info.is_loopback_with_tls || lacks_acls || info.fronts_nomad {
             return Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") });
         }
-        let request = self.agent_request(action::READ_METRICS, info.agent.node_name());
-        self.call(methods::AgentService, &request, ConsulRendering::Metrics { prometheus })
+        let request = self.agent_request(AgentCall::ReadMetrics, info.agent.node_name());
+        self.call_agent(request, ConsulRendering::Metrics { prometheus })
     }
 
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault
@@ -139,9 +138,7 @@ impl ConsulRequest<'_> {
             },
         });
         if node.is_some() && !agent.lacks_acls {
-            let mut call = self.agent_request(action::READ_SELF, name);
-            call.note = json.to_string();
-            return self.call(methods::AgentService, &call, ConsulRendering::Agent);
+            return self.call_agent(self.agent_request(AgentCall::ReadSelf(json), name), ConsulRendering::Agent);
         }
         Ok(Plan::Reply(json_reply(200, json.to_string(), self.query.has("pretty"))))
     }

@@ -2,10 +2,12 @@
 
 use crate::api::http::reply::refusal;
 use crate::api::http::routes::PlanResult;
+use crate::api::service::agent_call::AgentCall;
+use crate::base::secret::Token;
 use crate::wire::body::agentless::ForceLeaveRequest;
 use crate::wire::body::operator::RaftPeerRequest;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::body::registration::{TOKEN_BYTES_MAX, action};
+use crate::wire::body::registration::TOKEN_BYTES_MAX;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
@@ -26,13 +28,14 @@ impl ConsulRequest<'_> {
             return Err(refusal(501, "other datacenters are not served: remove wan"));
         }
         let wrong = || refusal(400, "the address to join must be a host name or an IP address, with or without a port");
-        self.call_about_agent(action::JOIN, self.info.agent.join_ports.server_address(address).ok_or_else(wrong)?)
+        let address = self.info.agent.join_ports.server_address(address).ok_or_else(wrong)?;
+        self.call_about_agent(AgentCall::Join(address))
     }
 
     /// Plans `agent/leave`.
     pub(super) fn leave(&self) -> PlanResult {
         self.only("PUT")?;
-        self.call_about_agent(action::LEAVE, String::new())
+        self.call_about_agent(AgentCall::Leave)
     }
 
     /// Plans `agent/token/default`.
@@ -45,16 +48,14 @@ impl ConsulRequest<'_> {
         if !self.info.has_node {
             return Err(refusal(501, "this process has no node agent; its default token is that of consul.token_file"));
         }
-        self.call_about_agent(action::SET_TOKEN, token)
+        self.call_about_agent(AgentCall::SetToken(Token(token)))
     }
 
-    fn call_about_agent(&self, action: &str, note: String) -> PlanResult {
+    pub(super) fn call_about_agent(&self, call: AgentCall) -> PlanResult {
         if !self.info.has_node {
             return Err(refusal(501, NO_AGENT));
         }
-        let mut call = self.agent_request(action, self.info.agent.node_name());
-        call.note = note;
-        self.call(methods::AgentService, &call, ConsulRendering::Agent)
+        self.call_agent(self.agent_request(call, self.info.agent.node_name()), ConsulRendering::Agent)
     }
 
     /// Plans `agent/force-leave/NODE`. The node is always pruned.

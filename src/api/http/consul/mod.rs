@@ -190,7 +190,7 @@ impl<'a> ConsulRequest<'a> {
     fn call_with_body(&self, method: impl Served, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
         let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));
         let view = RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind };
-        Ok(Plan::Call { method: api::served(method), body, marks: SessionFields::default(), view })
+        Ok(Plan::Call { method: api::served(method), body, marks: SessionFields::default(), view, for_agent: None })
     }
 
     /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.

@@ -374,7 +374,8 @@ impl RouteRequest<'_> {
         let is_as_catalog = self.info.is_below_consul && self.method() == "GET";
         let marked = is_as_catalog.then(|| replace_fields(&body, &[], &[(AS_CATALOG, true.to_bytes())])).flatten();
         let body = marked.map_or(body, |marked| marked.to_vec());
-        Ok(Plan::Call { method, body, marks: SessionFields::default(), view: RenderOptions { kind, ..self.view } })
+        let view = RenderOptions { kind, ..self.view };
+        Ok(Plan::Call { method, body, marks: SessionFields::default(), view, for_agent: None })
     }
 
     /// Plans a call of a streaming method.

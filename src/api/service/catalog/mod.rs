@@ -30,7 +30,7 @@ use crate::state::table::SpanRows;
 use crate::wire::body::catalog::Endpoints;
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
-use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action};
+use crate::wire::body::registration::{DEREGISTER, PermissionQuery, ServicePermissions};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::methods::{AgentService, HoldfastCatalog};
 use crate::wire::msgpack::{Encoder, Fields, shared};
@@ -55,8 +55,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { action: asked, id, names, node_id, query, denies_by_default, .. } =
-        request.arguments()?;
+    let PermissionQuery { action, id, names, node_id, query, denies_by_default } = request.arguments()?;
     let stricter = (denies_by_default && ctx.server.consul_allows)
         .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
@@ -85,7 +84,7 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
         is_consul_token: access.has_consul_token(state),
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
-        misdirected: (asked == action::DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
+        misdirected: (action == DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
     }))
 }
 

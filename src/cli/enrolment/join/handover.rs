@@ -23,7 +23,7 @@ use crate::edge::node::from_consul::{self, Record};
 use crate::edge::node::services_dir;
 use crate::server::io::RenewalError;
 use crate::wire::body::kv::KvReadRequest;
-use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions};
+use crate::wire::body::registration::{PermissionQuery, ServicePermissions};
 use crate::wire::methods::{self, Unary};
 
 use super::Join;
@@ -351,7 +351,7 @@ impl Cluster<'_> {
     fn permissions(&self, token: &str, names: Vec<String>) -> Result<Option<ServicePermissions>, Failure> {
         self.ask(
             methods::AgentService,
-            &AgentServiceRequest { names, query: query(self.held, token), ..Default::default() },
+            &PermissionQuery { names, query: query(self.held, token), ..Default::default() },
         )
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::agent::changes::CallStep;
 use crate::api::outcome::{Reply, ReplyResult};
+use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
@@ -18,11 +18,11 @@ use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
 use crate::server::forwarding::Purpose;
-use crate::server::io::{Output, ServerOrder, Token};
+use crate::server::io::{Output, ServerOrder};
 use crate::server::relay::authorization::ANONYMOUS;
 use crate::server::tables::calls::Step;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::{AgentServiceRequest, ServicePermissions, action, token_digest};
+use crate::wire::body::registration::{ServicePermissions, token_digest};
 use crate::wire::body::status::ServersResponse;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
@@ -44,20 +44,16 @@ const NEEDS_PLACE: &str = "Permission denied: without ACLs, this call is taken o
 
 impl Server {
     /// Begins a join, a departure or a change of the default token.
-    pub(super) fn on_membership_call(&mut self, now: Instant, id: CallId, request: AgentServiceRequest) {
+    pub(super) fn on_membership_call(&mut self, now: Instant, id: CallId, request: &AgentRequest) {
         let (Some(relay), like) = (&self.relay, &self.settings.like_consul) else { return };
-        if request.action == action::JOIN && !like.is_consul_agent {
+        if matches!(request.call, AgentCall::Join(_)) && !like.is_consul_agent {
             return self.end_membership_call(now, id, Err(with_status(403, NOT_FOR_ENROLLED)));
         }
         let (token, recovery) = (&request.query.auth_token, &self.settings.recovery_token.0);
         if !recovery.is_empty() && !request.is_token_lent && token_digest(token) == token_digest(recovery) {
-            let permissions =
-                ServicePermissions { has_acls: true, writes_agent: true, ..ServicePermissions::default() };
-            return self.on_membership_permissions(
-                now,
-                id,
-                &ServicePermissions { accessor: "agent_recovery".into(), ..permissions },
-            );
+            let all = ServicePermissions { has_acls: true, writes_agent: true, ..ServicePermissions::default() };
+            let permissions = ServicePermissions { accessor: "agent_recovery".into(), ..all };
+            return self.on_membership_permissions(now, id, &permissions);
         }
         // Until a server has told its rules, the process's own settings say whether there are ACLs, as in Consul.
         let rules = &relay.server_rules;
@@ -67,7 +63,7 @@ impl Server {
         if like.expects_acls && self.forwarding.servers.neighbours().is_empty() {
             return self.end_membership_call(now, id, Err(with_status(403, NEEDS_RECOVERY_TOKEN)));
         }
-        self.on_agent_step(now, id, CallStep::Ask(Box::new(AgentServiceRequest { note: String::new(), ..request })));
+        self.ask_about_caller(now, id, request.question());
     }
 
     /// Carries out such a call if its caller's permissions allow that.
@@ -75,7 +71,7 @@ impl Server {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
         let is_near = self.settings.like_consul.is_open && conn.is_some_and(|it| self.conns.is_in_local_network(it));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
-        let request = AgentServiceRequest::from_bytes(&active.query.body).unwrap_or_default();
+        let Some(request) = active.for_agent.clone() else { return };
         active.accessor.clone_from(&permissions.accessor);
         let refusal = match permissions.has_acls {
             true => (!permissions.writes_agent || request.is_token_lent || permissions.accessor == ANONYMOUS)
@@ -85,16 +81,16 @@ impl Server {
         if let Some(text) = refusal {
             return self.end_membership_call(now, id, Err(with_status(403, text)));
         }
-        if request.action == action::SET_TOKEN {
+        if let AgentCall::SetToken(token) = request.call {
             return match permissions.has_acls {
-                true => self.reloads.set_default_token(context!(self, now), id, Token(request.note)),
+                true => self.reloads.set_default_token(context!(self, now), id, token),
                 false => self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled"))),
             };
         }
         self.calls.enter(id, Step::ChangingMembership { deadline: now + CALL_LIMIT });
-        if request.action == action::JOIN {
+        if let AgentCall::Join(address) = request.call {
             let (query, limit) = (relay.discovery.first_query(&self.settings), Deadline::at(now + ANSWER_LIMIT));
-            self.forwarding.call(context!(self, now), &request.note.into(), Purpose::Join(id), query, Some(limit));
+            self.forwarding.call(context!(self, now), &address.into(), Purpose::Join(id), query, Some(limit));
         } else if self.shutdown.is_stopping() && !self.shutdown.is_handing_over() {
             self.end_membership_call(now, id, Err("the agent is stopping already".to_owned()));
         } else {

@@ -241,10 +241,12 @@ impl Checks {
         }
     }
 
-    /// Replaces the orders of maintenance.
-    pub(super) fn set_orders(&mut self, orders: Vec<Maintenance>) {
-        (self.orders, self.unpublished.is_all) = (orders, true);
+    /// Replaces the orders of maintenance. Returns whether they differ.
+    pub(super) fn set_orders(&mut self, orders: Vec<Maintenance>) -> bool {
+        let has_changed = self.orders != orders;
+        (self.orders, self.unpublished.is_all) = (orders, self.unpublished.is_all || has_changed);
         self.update_due();
+        has_changed
     }
 
     /// Returns the time at which to call [`Checks::on_due`].

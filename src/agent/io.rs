@@ -205,6 +205,15 @@ pub enum NodeOutput {
     Resolve(String),
 }
 
+/// The reason why a file of the agent may not be saved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SaveError {
+    /// A successor has read the files, and would never learn of the change.
+    Upgrading,
+    /// The write has failed with this error, and a later one may succeed.
+    Failed(String),
+}
+
 /// The result of a [`NodeOutput`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeInput {
@@ -236,9 +245,9 @@ pub enum NodeInput {
     /// A new process has taken over the node. Precedes the request to stop.
     Replaced,
     /// The orders of maintenance are on disk, or the reason why they are not.
-    MaintenanceSaved(Result<(), String>),
+    MaintenanceSaved(Result<(), SaveError>),
     /// The registrations are on disk, or the reason why they may not be.
-    RegistrationsSaved(Result<(), String>),
+    RegistrationsSaved(Result<(), SaveError>),
     /// A host name, and its address or the reason why it has none.
     Resolved(String, Result<IpAddr, String>),
 }

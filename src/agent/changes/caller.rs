@@ -32,7 +32,7 @@ pub(crate) struct Peer {
 }
 
 impl ProgramCall {
-    fn sets_check(&self) -> bool {
+    pub(super) fn sets_check(&self) -> bool {
         matches!(self.request.call, AgentCall::SetCheck(..))
     }
 

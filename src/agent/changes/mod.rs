@@ -1,8 +1,8 @@
 //! The queue of changes to this machine's instances: programs' registrations and checks, and operators' maintenances.
 //!
 //! A change is authorized, then saved, then takes effect, and is answered once the servers have it. One file is saved at
-//! a time, with all changes that wait for it. Only the status of a TTL check takes effect before it is saved, so that a
-//! failing disk keeps no failed instance listed.
+//! a time, with all changes that wait for it. If the save fails, only registrations fail with it. Removals, maintenances and
+//! the results of TTL checks take effect and are saved later, so that a full disk keeps no instance listed.
 
 mod amendment;
 mod caller;
@@ -41,7 +41,7 @@ use self::hosts::Hosts;
 use self::program::ProgramCall;
 use self::watches::Watches;
 use super::formats::registration_of;
-use super::io::{FileMemory, NodeOutput, Registrations};
+use super::io::{FileMemory, NodeOutput, Registrations, SaveError};
 use super::machine::Agent;
 use super::step::{Action, Step};
 
@@ -61,10 +61,11 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 const CUT_OFF_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time allowed until an operator's change is published.
 const ORDER_LIMIT: Duration = Duration::from_secs(8);
-/// Pause after a failed save of the registrations, unless a caller asks for another.
+/// Pause after a failed save, unless a caller asks for another.
 const SAVE_RETRY: Duration = Duration::from_secs(5);
 
 const STOPPED: &str = "the node agent is stopping or being upgraded; try again";
+const UPGRADING: &str = "its relay is being upgraded; try again";
 const BUSY: &str = "too many requests wait at the node agent; try again";
 
 /// The next step of a program's call, which the relay takes.
@@ -173,8 +174,9 @@ pub(crate) struct Changes {
     calls: Vec<Call>,
     steps: VecDeque<(CallId, CallStep)>,
     saving: Option<Save>,
-    /// Time at which the last save of the registrations failed.
+    /// Time at which the last save of the registrations failed, and that of the orders.
     failed_at: Option<Instant>,
+    orders_failed_at: Option<Instant>,
     hosts: Hosts,
     watches: Watches,
 }
@@ -195,8 +197,10 @@ impl Changes {
     /// Returns the time at which to call [`Changes::advance`].
     pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
         let of_watches = self.watches.due().filter(|_| self.calls.len() < ASKING_MAX);
-        let of_agent =
-            agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due(), of_watches]).flatten();
+        let of_agent = agent
+            .into_iter()
+            .flat_map(|agent| [self.save_at(agent), self.save_orders_at(), self.hosts.due(), of_watches])
+            .flatten();
         self.calls.iter().flat_map(|call| call.goes_on_at.into_iter().chain([call.deadline])).chain(of_agent).min()
     }
 
@@ -208,6 +212,10 @@ impl Changes {
             None => Some(Instant::ZERO),
         };
         at.filter(|_| self.saving.is_none())
+    }
+
+    fn save_orders_at(&self) -> Option<Instant> {
+        self.orders_failed_at.map(|at| at + SAVE_RETRY).filter(|_| self.saving.is_none())
     }
 
     fn enqueue(&mut self, change: Change, deadline: Instant, refusal: Option<String>) {
@@ -305,42 +313,50 @@ impl Changes {
     }
 
     /// Handles the end of a save, whose changes then take effect.
-    pub(crate) fn on_saved(&mut self, step: &mut Step<'_>, agent: Option<&mut Agent>, result: Result<(), String>) {
-        let Some((save, agent)) = self.saving.take().zip(agent) else { return };
-        let (now, saved) = (step.now, self.calls.iter_mut().filter(|call| call.stage == Stage::Saving));
-        if let Err(why) = result {
-            let (what, is_news) = match save {
-                Save::Registrations(..) => ("its registered services", self.failed_at.replace(now).is_none()),
-                Save::Orders(..) => ("the change of maintenance", true),
-            };
+    pub(crate) fn on_saved(&mut self, step: &mut Step<'_>, agent: Option<&mut Agent>, result: Result<(), SaveError>) {
+        let Some((mut save, agent)) = self.saving.take().zip(agent) else { return };
+        let (what, failed_at) = match save {
+            Save::Registrations(..) => ("its registered services", &mut self.failed_at),
+            Save::Orders(..) => ("the change of maintenance", &mut self.orders_failed_at),
+        };
+        let is_news = std::mem::replace(failed_at, result.is_err().then_some(step.now)).is_none();
+        if let Err(error) = result {
+            let why = if let SaveError::Failed(why) = &error { why.as_str() } else { UPGRADING };
             let text = format!("the node cannot save {what}: {why}");
-            saved.for_each(|call| call.give_up(&text));
+            for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Saving) {
+                match call.program() {
+                    _ if error == SaveError::Upgrading => call.give_up(&text),
+                    Some(program) if program.request.registers() => call.give_up(&text),
+                    Some(program) if program.order.is_none() && !program.sets_check() => call.resume(),
+                    _ => {}
+                }
+            }
             if is_news {
                 step.log(Level::Error, text);
             }
-            return;
+            match &mut save {
+                _ if error == SaveError::Upgrading => return,
+                Save::Registrations(draft, _) => *draft = self.draft(step, agent, false),
+                Save::Orders(..) => {}
+            }
         }
-        for call in saved {
+        for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Saving) {
             call.stage = Stage::Publishing;
             if call.program().is_some() {
-                call.deadline = now + PUBLICATION_WAIT;
+                call.deadline = step.now + PUBLICATION_WAIT;
             }
         }
         match save {
             Save::Registrations(draft, amended) => self.adopt(step, agent, draft, amended),
             Save::Orders(orders, lines) => {
                 lines.into_iter().for_each(|line| step.log(Level::Info, line));
-                agent.change_checks(now, |checks| {
-                    checks.set_orders(orders);
-                    true
-                });
+                agent.change_checks(step.now, |checks| checks.set_orders(orders));
             }
         }
     }
 
     fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, draft: Draft, amended: Option<usize>) {
         let Draft { all, renewed, files } = draft;
-        self.failed_at = None;
         self.hosts.on_saved(&all);
         let Difference { put, removed } = Difference::of(agent.checks().registered(), &all);
         let added = put.iter().filter(|(old, _)| old.is_none()).map(|(_, new)| (new, "registered"));
@@ -389,7 +405,8 @@ impl Changes {
                 call.go_on(agent);
             }
             let is_due = self.save_at(agent).is_some_and(|at| at <= step.now);
-            if is_due || self.calls.iter().any(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved)) {
+            let has_waiting = self.calls.iter().any(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved));
+            if is_due || has_waiting || self.save_orders_at().is_some_and(|at| at <= step.now) {
                 self.run_queued(step, agent, is_due);
             }
         }
@@ -431,7 +448,7 @@ impl Changes {
     /// Begins the next save, for the file whose changes have waited longest.
     fn run_queued(&mut self, step: &mut Step<'_>, agent: &mut Agent, is_due: bool) {
         // TTL checks are set first, so that the draft has their status.
-        self.advance_programs(step, agent, None);
+        self.advance_programs(step, agent, None, false);
         let mut waiting = self.calls.iter().filter(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved));
         if waiting.next().is_some_and(|first| first.program().is_none_or(|program| program.order.is_some())) {
             self.save_orders(step, agent);
@@ -444,7 +461,8 @@ impl Changes {
         if self.saving.is_some() {
             return;
         }
-        let (mut all, mut lines) = (None::<Vec<Maintenance>>, Vec::new());
+        let is_due = self.save_orders_at().is_some_and(|at| at <= step.now);
+        let (mut all, mut lines) = (is_due.then(|| agent.checks().orders.clone()), Vec::new());
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Queued) {
             let (before, instances) = (all.as_ref().unwrap_or(&agent.checks().orders), agent.instances());
             let changed = match &call.change {
@@ -467,16 +485,22 @@ impl Changes {
         }
     }
 
+    /// Returns the registrations with the changes that wait. Without `may_register`, new registrations go on waiting.
+    fn draft(&mut self, step: &mut Step<'_>, agent: &mut Agent, may_register: bool) -> Draft {
+        let mut draft =
+            Draft { all: agent.checks().to_save(step.now), renewed: Vec::new(), files: agent.checks().files_to_save() };
+        self.hosts.update(&mut draft.all);
+        self.advance_programs(step, agent, Some(&mut draft), may_register);
+        draft.files.overridden.retain(|id, _| draft.all.iter().any(|one| one.registered_id() == Some(id)));
+        self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
+        draft
+    }
+
     fn save_registrations(&mut self, step: &mut Step<'_>, agent: &mut Agent, is_due: bool) {
         if self.saving.is_some() {
             return;
         }
-        let mut draft =
-            Draft { all: agent.checks().to_save(step.now), renewed: Vec::new(), files: agent.checks().files_to_save() };
-        self.hosts.update(&mut draft.all);
-        self.advance_programs(step, agent, Some(&mut draft));
-        draft.files.overridden.retain(|id, _| draft.all.iter().any(|one| one.registered_id() == Some(id)));
-        self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
+        let draft = self.draft(step, agent, true);
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
             return;
         }
@@ -505,11 +529,18 @@ impl Changes {
         self.saving = Some(Save::Registrations(draft, Some(amended)));
     }
 
-    fn advance_programs(&mut self, step: &mut Step<'_>, agent: &mut Agent, mut draft: Option<&mut Draft>) {
+    fn advance_programs(
+        &mut self,
+        step: &mut Step<'_>,
+        agent: &mut Agent,
+        mut draft: Option<&mut Draft>,
+        may_register: bool,
+    ) {
         let may_ask = self.calls.iter().filter(|call| call.stage == Stage::Asking).count() < ASKING_MAX;
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Queued) {
             let Change::Program(program) = &mut call.change else { continue };
-            let stage = program.advance(step, agent, draft.as_deref_mut()).and_then(|stage| {
+            let draft = draft.as_deref_mut().filter(|_| may_register || !program.request.registers());
+            let stage = program.advance(step, agent, draft).and_then(|stage| {
                 match stage {
                     Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
                     Stage::Asking => {
@@ -539,9 +570,10 @@ impl Changes {
         }
     }
 
-    /// Returns the condition while the file of registrations cannot be written.
+    /// Returns the condition while one of the two files cannot be written.
     pub(crate) fn fault(&self) -> Option<Condition> {
+        let cause = "services cannot be registered, and a restart would undo the latest removals and maintenances";
         let remedy = "see the log for the error, and check the space and permissions of node.state_dir";
-        self.failed_at.map(|_| Condition::degraded("registrations_unsaved", "services cannot be registered", remedy))
+        self.failed_at.or(self.orders_failed_at).map(|_| Condition::degraded("registrations_unsaved", cause, remedy))
     }
 }

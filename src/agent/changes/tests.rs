@@ -1,6 +1,7 @@
 //! Tests of the queue of changes with a disk and a clock that the test controls. No server takes the publications.
 
 mod aliases;
+mod full_disk;
 mod lent_token;
 mod nomad;
 
@@ -23,13 +24,14 @@ struct Rig {
     agent: Agent,
     now: Instant,
     peer: Peer,
-    disk: Result<(), String>,
+    disk: Result<(), SaveError>,
     saves: usize,
     amendments: usize,
     questions: usize,
     has_leader: bool,
     /// The saved registrations, with the renewals as a start merges them in.
     file: Registrations,
+    orders_file: Vec<Maintenance>,
     /// The error of each operator's call that has been answered.
     answers: Vec<Option<String>>,
     /// The address of every host name.
@@ -53,6 +55,7 @@ impl Rig {
             questions: 0,
             has_leader: true,
             file: Registrations::default(),
+            orders_file: Vec::new(),
             answers: Vec::new(),
             lookup: Err("no such host".into()),
             readable: Vec::new(),
@@ -78,7 +81,10 @@ impl Rig {
                         self.amendments += 1;
                         self.disk.iter().for_each(|()| amendment.clone().apply(&mut self.file));
                     }
-                    Action::Io(NodeOutput::SaveMaintenance(..)) => saves += 1,
+                    Action::Io(NodeOutput::SaveMaintenance(_, all)) => {
+                        saves += 1;
+                        self.orders_file = if self.disk.is_ok() { all } else { self.orders_file.clone() };
+                    }
                     Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
                     Action::Io(NodeOutput::Resolve(host)) => {
                         self.changes.on_resolved(&mut step, Some(&mut self.agent), &host, self.lookup.clone())
@@ -187,21 +193,6 @@ fn renewals_cost_nothing_and_a_long_failure_removes_the_instance() {
     assert_eq!((rig.health(), rig.saves), (Some(CheckStatus::Critical), 3));
     rig.run(2);
     assert_eq!((rig.health(), rig.changes.due(Some(&rig.agent))), (None, None));
-}
-
-#[test]
-fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
-    let mut rig = Rig::new();
-    rig.call(register()).unwrap();
-    rig.call(set(true)).unwrap();
-    rig.disk = Err("full".into());
-    for request in [deregister(), set(false)] {
-        assert!(rig.call(request).unwrap_err().ends_with("full") && rig.changes.fault().is_some());
-    }
-    assert_eq!(rig.health(), Some(CheckStatus::Critical));
-    rig.disk = Ok(());
-    rig.run(6);
-    assert_eq!((rig.changes.fault(), rig.file.0.services[0].checks[0].is_passing), (None, false));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
+use crate::agent::io::SaveError;
 use crate::base::time::{Clock, Instant};
 use crate::server::io::ServicesReload;
 use crate::server::io::{Input, NodeInput, NodeOutput, Output};
@@ -159,7 +160,9 @@ impl<M: Machine> EventLoop<M> {
 
     /// Passes a worker's result to the node agent.
     pub(super) fn feed_node(&mut self, input: NodeInput) {
-        if matches!(input, NodeInput::RegistrationsSaved(_) | NodeInput::MaintenanceSaved(_)) {
+        if let NodeInput::RegistrationsSaved(result) | NodeInput::MaintenanceSaved(result) = &input {
+            let file = usize::from(matches!(input, NodeInput::MaintenanceSaved(_)));
+            self.node_workers.has_failed[file] = matches!(result, Err(SaveError::Failed(_)));
             self.node_workers.is_saving = false;
             if self.services.succession.as_ref().is_some_and(|succession| succession.is_postponed) {
                 self.hand_over();

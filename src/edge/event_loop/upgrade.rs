@@ -192,6 +192,11 @@ impl<M: Machine> EventLoop<M> {
         if succession.is_postponed {
             return log::info!("the new process starts once the registered services are saved");
         }
+        if self.node_workers.has_failed.contains(&true) {
+            return log::error!(
+                "SIGUSR2 ignored: a new process would undo unsaved changes; repeat it once they are saved"
+            );
+        }
         let sockets = self.acceptors.iter().map(|acceptor| Ok((acceptor.listener, acceptor.duplicate()?)));
         let started =
             sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.services.inbox));

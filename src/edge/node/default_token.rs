@@ -3,19 +3,16 @@
 //! A token from `agent/token/default` wins. Without one, the configured token applies. A machine that has moved from
 //! Consul has that token in two places, Consul's files and the copy that `join` has made, and the later change counts.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::from_consul::{Record, token_files};
 use super::services_dir;
-use super::state_dir::write_json;
+use super::state_dir::{read_stored, write_json};
 use crate::base::secret::Token;
 use crate::config::Config;
 use crate::edge::consul::settings::{ConsulSettings, LocalTokens, Mode, Verdict};
-use crate::edge::storage::files::unusable;
-use crate::edge::sys::service_file;
 use crate::wire::body::registration::token_digest;
 
 const FILE: &str = "default-token.json";
@@ -80,14 +77,10 @@ impl Followed {
 
 impl Stored {
     fn read(state_dir: &Path) -> Result<Stored, String> {
-        let path = state_dir.join(FILE);
-        let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Stored::default()),
-            read => read.map_err(|error| unusable("reading", &path, &error))?,
-        };
-        let stored = serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT);
+        let parse = |bytes: &[u8]| serde_json::from_slice(bytes).ok().filter(|stored: &Stored| stored.format == FORMAT);
         let remedy = "delete it, and set the default token again";
-        stored.ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+        // An empty file is refused, or callers would get back a token that an operator has replaced.
+        read_stored((&state_dir.join(FILE), FILE_BYTES_MAX), parse, None, remedy).map(Option::unwrap_or_default)
     }
 
     fn write(&self, state_dir: &Path) -> Result<(), String> {

@@ -4,20 +4,17 @@
 //! `join` never writes the agent's own files, which a running agent would overwrite. The agent adds the registrations at
 //! its next start, and then removes them from this file. The rest tells a later `join` that they have been taken.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::write_json;
+use super::state_dir::{read_stored, write_json};
 use super::{NodeFiles, default_token, identity, maintenance, registrations};
 use crate::agent::changes::Handover;
 use crate::config::Config;
 use crate::config::consul::FormerAgent;
 use crate::edge::consul::data_dir::ConsulData;
 use crate::edge::consul::settings::LocalTokens;
-use crate::edge::storage::files::unusable;
-use crate::edge::sys::service_file;
 
 const FILE: &str = "from-consul.json";
 const FORMAT: u32 = 1;
@@ -41,14 +38,9 @@ impl Record {
     /// # Errors
     /// The file is unreadable, damaged or too new.
     pub(crate) fn read(state_dir: &Path) -> Result<Option<Record>, String> {
-        let path = state_dir.join(FILE);
-        let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| unusable("reading", &path, &error))?,
-        };
-        let record = serde_json::from_slice(&bytes).ok().filter(|record: &Record| record.format == FORMAT);
+        let parse = |bytes: &[u8]| serde_json::from_slice(bytes).ok().filter(|record: &Record| record.format == FORMAT);
         let remedy = "delete it, and restart the programs that register services";
-        record.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+        read_stored((&state_dir.join(FILE), FILE_BYTES_MAX), parse, Some(Record::default()), remedy)
     }
 
     /// Replaces the file and syncs it.

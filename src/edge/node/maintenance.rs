@@ -4,10 +4,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::write_json;
+use super::state_dir::{read_stored, write_json};
 use crate::base::service::Maintenance;
-use crate::edge::storage::files::unusable;
-use crate::edge::sys::service_file;
 
 const FILE: &str = "maintenance.json";
 const FORMAT: u32 = 1;
@@ -27,14 +25,9 @@ impl Stored {
     /// # Errors
     /// The file is unreadable, damaged or too new. Ignoring it would send traffic to services in maintenance.
     pub(super) fn read(state_dir: &Path) -> Result<Stored, String> {
-        let path = state_dir.join(FILE);
-        if !path.exists() {
-            return Ok(Stored::default());
-        }
-        let bytes = service_file::read(&path, FILE_BYTES_MAX).map_err(|error| unusable("reading", &path, &error))?;
-        serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT).ok_or_else(|| {
-            format!("{} is damaged or from a newer version; delete it to end all maintenance", path.display())
-        })
+        let parse = |bytes: &[u8]| serde_json::from_slice(bytes).ok().filter(|stored: &Stored| stored.format == FORMAT);
+        let (path, remedy) = (state_dir.join(FILE), "delete it to end all maintenance");
+        read_stored((&path, FILE_BYTES_MAX), parse, Some(Stored::default()), remedy).map(Option::unwrap_or_default)
     }
 
     /// Returns the orders for a node. A clone that has become a new node has none.
@@ -71,7 +64,8 @@ mod tests {
             id: None,
         };
         assert_eq!(["n", "clone"].map(|id| read(FORMAT_1).unwrap().of(id)), [vec![order], vec![]]);
-        for text in ["", &FORMAT_1.replacen('1', "2", 1)] {
+        assert_eq!(read("").unwrap().of("n"), []);
+        for text in ["{", &FORMAT_1.replacen('1', "2", 1)] {
             assert!(read(text).unwrap_err().contains("maintenance.json is damaged or from a newer version"));
         }
     }

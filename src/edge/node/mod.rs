@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use rustix::process::geteuid;
 
+use crate::agent::io::SaveError;
 use crate::base::service::Probe;
 use crate::config::Config;
 use crate::server::io::{KnownServers, NodeInput, NodeOutput, NodeSetup, Token};
@@ -178,6 +179,8 @@ pub(in crate::edge) struct NodeWorkers {
     rights_file: BackgroundFile,
     /// Whether the registrations or the orders of maintenance are being written.
     pub(in crate::edge) is_saving: bool,
+    /// Whether the last write of the registrations, and that of the orders, has failed.
+    pub(in crate::edge) has_failed: [bool; 2],
     registrations: registrations::LastWrite,
 }
 
@@ -250,14 +253,13 @@ impl NodeWorkers {
         &mut self,
         state_dir: Option<&Path>,
         inbox: &InboxSender,
-        answer: fn(Result<(), String>) -> NodeInput,
+        answer: fn(Result<(), SaveError>) -> NodeInput,
         write: impl FnOnce(&Path) -> Result<(), String> + Send + 'static,
     ) -> Option<NodeInput> {
-        let state_dir =
-            state_dir.map(Path::to_owned).ok_or_else(|| "its relay is being upgraded; try again".to_owned());
-        let started = state_dir.and_then(|to| on_thread("save", inbox, move || answer(write(&to))));
+        let Some(to) = state_dir.map(Path::to_owned) else { return Some(answer(Err(SaveError::Upgrading))) };
+        let started = on_thread("save", inbox, move || answer(write(&to).map_err(SaveError::Failed)));
         self.is_saving = started.is_ok();
-        started.is_err().then(|| answer(started))
+        started.err().map(|why| answer(Err(SaveError::Failed(why))))
     }
 
     /// Stores the servers for the next start, without blocking.

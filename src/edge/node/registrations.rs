@@ -4,7 +4,7 @@
 //! file of format 2 that is followed by changes, each on a line of its own. A crash can leave the last line incomplete.
 
 use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,11 +12,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::state_dir::{unwritable, write_json};
+use super::state_dir::{read_stored, unwritable, write_json};
 use crate::agent::changes::Amendment;
 use crate::agent::io::{FileMemory, Permissions};
-use crate::edge::storage::files::unusable;
-use crate::edge::sys::{clock, service_file};
+use crate::edge::sys::clock;
 use crate::server::io::Registrations;
 use crate::wire::body::registration::Registration;
 
@@ -26,7 +25,7 @@ const AMENDED_FORMAT: u32 = 3;
 const FILE_BYTES_MAX: u64 = 512 << 20;
 
 /// The contents of the file. It has no `Debug`, because it contains tokens.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Stored {
     format: u32,
     node_id: String,
@@ -65,18 +64,13 @@ fn parse(bytes: &[u8]) -> Option<Stored> {
     (1..=FORMAT).contains(&format).then_some(Stored { format, node_id, services, files: all.0.files })
 }
 
-/// Reads the file, if there is one.
+/// Reads the file, if there is one. An empty one belongs to no node.
 ///
 /// # Errors
 /// The file is unreadable, damaged or too new. Programs would not notice if it were ignored.
 pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
-    let path = state_dir.join(FILE);
-    let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| unusable("reading", &path, &error))?,
-    };
     let remedy = "delete it, and restart the programs that register services";
-    parse(&bytes).map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+    read_stored((&state_dir.join(FILE), FILE_BYTES_MAX), parse, Some(Stored::default()), remedy)
 }
 
 fn from_format_1(mut file: Value) -> Value {
@@ -184,7 +178,8 @@ mod tests {
         assert_eq!((&*all[0].id, &*all[0].token, all[0].checks[0].ttl_millis), ("a/1", "s", 5000));
         assert_eq!(all[0].extras.host, "h");
         assert!(loaded(FORMAT_1, "clone").unwrap().0.services.is_empty() && !folder.path().join(FILE).exists());
-        for text in ["", &FORMAT_1.replacen('1', "3", 1)] {
+        assert!(["", "\n", "\0\0"].iter().all(|empty| loaded(empty, "n").unwrap().0.services.is_empty()));
+        for text in ["{", &FORMAT_1.replacen('1', "3", 1)] {
             assert!(loaded(text, "n").unwrap_err().contains("registrations.json is damaged or from a newer version"));
         }
     }

@@ -14,8 +14,8 @@ use rustix::io::Errno;
 use super::identity;
 use crate::config::node::NodeConfig;
 use crate::edge::storage::files::{free_bytes, lock_with_retries, make_private_folder, unusable, write_whole};
-use crate::edge::sys::advice;
 use crate::edge::sys::service_user::ServiceUser;
+use crate::edge::sys::{advice, service_file};
 
 /// The locked state directory. The lock lasts until this is dropped.
 #[derive(Debug)]
@@ -67,6 +67,28 @@ pub(super) fn unwritable(doing: &str, path: &Path, error: &io::Error) -> String 
         _ => "",
     };
     format!("{}{remedy}", unusable(doing, path, error))
+}
+
+/// Reads a file of the directory, if there is one. A crash on a full disk can leave it empty or full of zeros, and it then
+/// counts as `if_empty`, unless that is `None`.
+///
+/// # Errors
+/// The file is unreadable, or `parse` refuses it. The message then ends in `remedy`.
+pub(super) fn read_stored<T>(
+    (path, bytes_max): (&Path, u64),
+    parse: impl FnOnce(&[u8]) -> Option<T>,
+    if_empty: Option<T>,
+    remedy: &str,
+) -> Result<Option<T>, String> {
+    let bytes = match service_file::read(path, bytes_max) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| unusable("reading", path, &error))?,
+    };
+    if if_empty.is_some() && bytes.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+        log::warn!("{} is empty, so its contents are lost", path.display());
+        return Ok(if_empty);
+    }
+    parse(&bytes).map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
 }
 
 /// Replaces a file of the directory with a value in JSON, and syncs it.

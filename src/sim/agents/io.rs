@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::agent::io::SaveError;
 use crate::base::service::Probe;
 use crate::server::io::{ClusterFile, Input, NodeInput, NodeOutput, Reload, Settings};
 use crate::sim::context::{Event, ProcessEvent, SimContext};
@@ -72,7 +73,7 @@ impl Process {
             }
             NodeOutput::CancelProbe(_) => return,
             NodeOutput::SaveMaintenance(..) => {
-                (Duration::ZERO, NodeInput::MaintenanceSaved(Err("not simulated".to_owned())))
+                (Duration::ZERO, NodeInput::MaintenanceSaved(Err(SaveError::Failed("not simulated".to_owned()))))
             }
             NodeOutput::SaveRegistrations(_, all) => {
                 let is_lost = cx.fault(Mutant::ServiceLoseRegistrations, 100);

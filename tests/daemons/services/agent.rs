@@ -197,10 +197,6 @@ fn the_maintenance_of_one_service_survives_a_reload_and_a_crash() {
     let listed = || get(&server, "", "/v1/service/db").json().as_array().unwrap().len();
     assert!(maintenance(&["web"]).failed(1).contains("the node has no such service"));
     assert!(maintenance(&["--reason", "a\nb", "db"]).failed(1).contains("must be one line"));
-    let file = server.setup.folder().join("state/maintenance.json");
-    fs::create_dir(&file).unwrap();
-    assert!(maintenance(&["db"]).failed(1).contains("cannot save the change"));
-    fs::remove_dir(&file).unwrap();
     maintenance(&["--port", "5433", "--reason", "new disk", "db"]).ok();
     assert_eq!(listed(), 1);
 

@@ -6,6 +6,7 @@ mod checks;
 mod commands;
 mod consumers;
 mod definitions;
+mod full_disk;
 mod host;
 mod probes;
 mod recorded_agents;

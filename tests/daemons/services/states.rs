@@ -5,17 +5,17 @@ use crate::rig::cli::Ran;
 use crate::rig::consul::Consul;
 use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, json};
 
-fn run(at: &Daemon, line: &str) -> Ran {
+pub(super) fn run(at: &Daemon, line: &str) -> Ran {
     at.holdfast(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn agent(server: &Daemon, name: &str) -> Daemon {
+pub(super) fn agent(server: &Daemon, name: &str) -> Daemon {
     let (rpc, state) = (server.rpc, server.setup.folder().join(name));
     let node = format!("node.enabled = true\nnode.state_dir = {state:?}");
     Setup::new(&format!("role = 'relay'\nname = '{name}'\nrelay.servers = ['{rpc}']\n{node}\n{PORTS}")).start()
 }
 
-fn register(agent: &Daemon, name: &str, id: &str, port: u16, status: &str) {
+pub(super) fn register(agent: &Daemon, name: &str, id: &str, port: u16, status: &str) {
     let check = json!({ "TTL": "1h", "Status": status });
     let body = json!({ "Name": name, "ID": id, "Port": port, "Meta": { "v": "1" }, "Check": check });
     put(&Consul::of(agent), "service/register", body, 200);
@@ -34,7 +34,7 @@ fn instances(server: &Daemon, name: &str) -> Vec<Value> {
 
 /// Waits until the instances of a service are these, each as `NODE ID STATE`.
 #[track_caller]
-fn await_instances(server: &Daemon, name: &str, expected: &[&str]) {
+pub(super) fn await_instances(server: &Daemon, name: &str, expected: &[&str]) {
     let line = |one: &Value| ["NodeName", "GivenID", "State"].map(|field| one[field].as_str().unwrap()).join(" ");
     eventually(&format!("{expected:?}"), || {
         let mut lines: Vec<String> = instances(server, name).iter().map(line).collect();

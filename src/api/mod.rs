@@ -17,7 +17,7 @@ pub(crate) mod event;
 mod export;
 pub(crate) mod http;
 pub(crate) mod kv;
-mod list;
+pub(crate) mod list;
 pub(crate) mod memory;
 pub(crate) mod methods;
 mod namespace;

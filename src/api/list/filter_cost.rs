@@ -11,7 +11,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use crate::wire::patch::text_at;
 
 /// Most memory of all regular expressions of a filter, in bytes.
-pub(super) const PATTERNS_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const PATTERNS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The limits on the size of an automaton, in bytes. An expression is charged for the first that it fits.
 const SIZE_LIMITS: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
 /// Memory of an expression apart from its automata, and of a class of characters while it is parsed.
@@ -40,7 +40,7 @@ pub(crate) fn patterns_bytes(filter: &str) -> usize {
 
 /// A compiled regular expression.
 #[derive(Debug)]
-pub(in crate::api) struct Pattern {
+pub(crate) struct Pattern {
     regex: Regex,
     size_limit: usize,
 }
@@ -49,38 +49,43 @@ impl Pattern {
     /// Compiles a regular expression, and takes its memory from `bytes_left`.
     ///
     /// # Errors
-    /// A one-line message if the expression is invalid or too large, alone or with those before it.
-    pub(super) fn parse(text: &str, bytes_left: &mut usize) -> Result<Pattern, String> {
-        let too_large = || {
+    /// A one-line message if the expression is invalid or too large, alone or with those before it. One that is too
+    /// large leaves no bytes.
+    pub(crate) fn parse(text: &str, bytes_left: &mut usize) -> Result<Pattern, String> {
+        let too_large = |bytes_left: &mut usize| {
+            *bytes_left = 0;
             let mib = PATTERNS_BYTES_MAX >> 20;
             format!("the regular expressions need more than {mib} MiB together: use fewer or simpler ones")
         };
         let mut limits = SIZE_LIMITS.into_iter().peekable();
         while let Some(size_limit) = limits.next() {
             // Each attempt parses the text again.
-            *bytes_left = bytes_left.checked_sub(parsing_bytes(text)).ok_or_else(too_large)?;
+            *bytes_left = bytes_left.checked_sub(parsing_bytes(text)).ok_or_else(|| too_large(bytes_left))?;
             match RegexBuilder::new(text).size_limit(size_limit).dfa_size_limit(2 * size_limit).build() {
                 Ok(regex) => {
                     let is_one_pass = regex.captures_len() > 1 || text.contains(r"\b") || text.contains(r"\B");
                     let one_pass = if is_one_pass { ONE_PASS_BYTES_MAX.min(32 * size_limit) } else { 0 };
                     // There is an automaton with a cache for each direction.
                     let bytes = PATTERN_BYTES + 6 * size_limit + one_pass;
-                    *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
+                    *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| too_large(bytes_left))?;
                     return Ok(Pattern { regex, size_limit });
                 }
                 Err(regex::Error::CompiledTooBig(_)) if limits.peek().is_some() => {}
                 Err(error) => {
+                    if matches!(error, regex::Error::CompiledTooBig(_)) {
+                        *bytes_left = 0;
+                    }
                     let error = error.to_string();
                     let last = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
                     return Err(format!("failed to compile regular expression {text:?}: {last}"));
                 }
             }
         }
-        Err(too_large())
+        Err(too_large(bytes_left))
     }
 
     /// Whether the expression matches anywhere in `text`. Each byte may advance as many states as there are bytes.
-    pub(super) fn is_match(&self, text: &[u8], meter: &Meter) -> Result<bool, String> {
+    pub(crate) fn is_match(&self, text: &[u8], meter: &Meter) -> Result<bool, String> {
         let states = text.len().min(self.size_limit / 32);
         meter.spend(text.len().saturating_mul(1 + states / 8))?;
         Ok(self.regex.is_match(text))
@@ -101,7 +106,7 @@ fn parsing_bytes(text: &str) -> usize {
 
 /// The work that a filter may still do for one list.
 #[derive(Debug)]
-pub(super) struct Meter {
+pub(crate) struct Meter {
     steps_left: Cell<usize>,
     /// Set by the event loop once nobody waits for the list.
     pub(super) is_abandoned: Option<Arc<AtomicBool>>,
@@ -123,7 +128,7 @@ impl Meter {
     ///
     /// # Errors
     /// Too few are left, or the caller has gone.
-    pub(super) fn spend(&self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn spend(&self, bytes: usize) -> Result<(), String> {
         if self.is_abandoned.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
             return Err("the caller has gone".to_owned());
         }

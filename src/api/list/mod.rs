@@ -2,6 +2,6 @@
 
 pub(super) mod filter;
 mod filter_consul;
-pub(super) mod filter_cost;
+pub(crate) mod filter_cost;
 mod filter_parse;
 pub(super) mod page;

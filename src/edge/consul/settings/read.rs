@@ -62,6 +62,7 @@ pub(in crate::edge::consul) struct Reader {
     /// The items of the settings that are lists.
     items: Vec<Given>,
     pub(super) interfaces: Vec<InterfaceAddress>,
+    templates: template::Budget,
     losses: Vec<Finding>,
 }
 
@@ -106,7 +107,8 @@ fn extended(path: &str, keys: &[String]) -> Result<String, String> {
 
 impl Reader {
     pub(in crate::edge::consul) fn new(mode: Mode, interfaces: Vec<InterfaceAddress>) -> Reader {
-        Reader { mode, is_dev: false, values: BTreeMap::new(), items: Vec::new(), interfaces, losses: Vec::new() }
+        let (values, items, templates, losses) = Default::default();
+        Reader { mode, is_dev: false, values, items, interfaces, templates, losses }
     }
 
     /// Reads a command line and its `files`, in the order of Consul 1.22.
@@ -206,7 +208,7 @@ impl Reader {
 
     /// Returns a value after evaluating its templates. A failure gets this verdict.
     pub(super) fn evaluated(&mut self, given: &Given, verdict: Verdict) -> Option<String> {
-        let text = template::evaluate(&given.text, &self.interfaces);
+        let text = template::evaluate(&given.text, &self.interfaces, &mut self.templates);
         let text =
             text.and_then(|text| if text.trim().is_empty() { Err("the template finds no address") } else { Ok(text) });
         let names: BTreeSet<&str> = self.interfaces.iter().map(|one| one.name.as_str()).take(32).collect();

@@ -3,10 +3,13 @@
 //! An action is a pipeline of functions with literal arguments. Go's variables, conditions and loops are not served.
 //! The results are those of go-sockaddr 1.0.7.
 
+mod budget;
 mod selectors;
 
 use crate::edge::net::interfaces::InterfaceAddress;
 
+pub(super) use self::budget::Budget;
+use self::budget::TOO_COSTLY;
 use self::selectors::attribute;
 
 /// The functions that stand for a pipeline. `$` is their argument.
@@ -30,8 +33,9 @@ const SHORT_FORMS: [(&str, &str); 8] = [
     ("GetInterfaceIPs", "GetAllInterfaces | include name $ | sort type,size | join address \" \""),
 ];
 
-/// Maximum length of a list of addresses, which each selection by several choices can multiply.
-const LIST_MAX: usize = 16_384;
+/// Maximum size of a text with templates, in bytes.
+const TEXT_BYTES_MAX: usize = 4096;
+const TOO_LONG: &str = "the template is longer than 4096 bytes";
 const UNSERVED: &str = "the template uses a function or a form that holdfast lacks; write the IP addresses instead";
 
 /// The value that passes through a pipeline.
@@ -45,14 +49,17 @@ enum Piped {
 ///
 /// # Errors
 /// The reason, which repeats nothing of the text.
-pub(super) fn evaluate(text: &str, all: &[InterfaceAddress]) -> Result<String, &'static str> {
+pub(super) fn evaluate(text: &str, all: &[InterfaceAddress], budget: &mut Budget) -> Result<String, &'static str> {
+    if text.len() > TEXT_BYTES_MAX && text.contains("{{") {
+        return Err(TOO_LONG);
+    }
     let (mut result, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once("{{") {
         let (action, after) = after.split_once("}}").ok_or("the template lacks its closing braces")?;
         // A hyphen inside the braces takes away the white space outside.
         let (action, before) = action.strip_prefix("- ").map_or((action, before), |rest| (rest, before.trim_end()));
         let (action, after) = action.strip_suffix(" -").map_or((action, after), |rest| (rest, after.trim_start()));
-        let Piped::Text(text) = run(action, "", all)? else { return Err(UNSERVED) };
+        let Piped::Text(text) = run(action, "", all, budget)? else { return Err(UNSERVED) };
         result.extend([before, &text]);
         rest = after;
     }
@@ -93,8 +100,10 @@ fn commands(pipeline: &str, argument: &str) -> Result<Vec<Vec<String>>, &'static
     Ok(done)
 }
 
-fn run(pipeline: &str, argument: &str, all: &[InterfaceAddress]) -> Result<Piped, &'static str> {
+fn run(pipeline: &str, argument: &str, all: &[InterfaceAddress], budget: &mut Budget) -> Result<Piped, &'static str> {
     commands(pipeline, argument)?.iter().try_fold(Piped::Nothing, |piped, words| {
+        let count = if let Piped::Addresses(list) = &piped { list.len() } else { all.len() };
+        budget.visit(count, &words.concat()).ok_or(TOO_COSTLY)?;
         match (piped, &words.iter().map(String::as_str).collect::<Vec<_>>()[..]) {
             (Piped::Nothing, ["GetAllInterfaces" | "."]) => Ok(Piped::Addresses(all.to_vec())),
             (Piped::Nothing, ["GetDefaultInterfaces"]) => {
@@ -103,21 +112,23 @@ fn run(pipeline: &str, argument: &str, all: &[InterfaceAddress]) -> Result<Piped
             (Piped::Nothing, [name, arguments @ ..]) => {
                 let fits = |(known, form): &(&str, &str)| known == name && form.matches('$').count() == arguments.len();
                 let (_, form) = SHORT_FORMS.into_iter().find(fits).ok_or(UNSERVED)?;
-                run(form, arguments.first().unwrap_or(&""), all)
+                run(form, arguments.first().unwrap_or(&""), all, budget)
             }
-            (Piped::Addresses(addresses), words) => apply(addresses, words).ok_or(UNSERVED),
+            (Piped::Addresses(addresses), words) => {
+                apply(addresses, words, budget).ok_or(if budget.is_exceeded { TOO_COSTLY } else { UNSERVED })
+            }
             _ => Err(UNSERVED),
         }
     })
 }
 
 /// Applies one function to a list of addresses.
-fn apply(mut list: Vec<InterfaceAddress>, words: &[&str]) -> Option<Piped> {
+fn apply(mut list: Vec<InterfaceAddress>, words: &[&str], budget: &mut Budget) -> Option<Piped> {
     match *words {
         [verb @ ("include" | "exclude"), selector, wanted] => {
-            list = selectors::select(&list, verb == "include", selector, wanted).filter(|it| it.len() <= LIST_MAX)?;
+            list = selectors::select(&list, verb == "include", selector, wanted, budget)?;
         }
-        ["sort", keys] => selectors::sort(&mut list, keys)?,
+        ["sort", keys] => selectors::sort(&mut list, keys, budget)?,
         ["math", operation, value] => {
             list.iter_mut().try_for_each(|one| selectors::calculate(one, operation, value))?
         }
@@ -134,6 +145,7 @@ fn apply(mut list: Vec<InterfaceAddress>, words: &[&str]) -> Option<Piped> {
         ["attr", name] => return list.first().map_or(Some(String::new()), |one| attribute(one, name)).map(Piped::Text),
         ["join", name, between] => {
             let texts = list.iter().map(|one| attribute(one, name)).collect::<Option<Vec<_>>>()?;
+            budget.reserve(texts.iter().map(|text| text.len() + between.len()).sum())?;
             return Some(Piped::Text(texts.join(between)));
         }
         _ => return None,

@@ -1,13 +1,18 @@
 //! The functions of go-sockaddr that select, order and describe addresses. Each returns `None` for arguments that
-//! go-sockaddr refuses, or that holdfast cannot evaluate.
+//! go-sockaddr refuses, that holdfast cannot evaluate, or that exceed the budget.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::LazyLock;
 
 use nix::net::if_::InterfaceFlags;
-use regex::Regex;
 
 use crate::edge::net::interfaces::InterfaceAddress as Address;
+
+use super::Budget;
+
+/// Maximum length of a list of addresses, which each selection by several choices can multiply.
+const LIST_MAX: usize = 16_384;
 
 /// The number by which go-sockaddr knows the networks whose addresses no router forwards.
 const UNFORWARDABLE: &str = "4294967295";
@@ -107,8 +112,10 @@ impl Prefix {
 }
 
 fn is_of_rfc(one: &Address, number: &str) -> Option<bool> {
-    let (_, networks) = RFCS.iter().find(|(own, _)| *own == number)?;
-    Some(networks.split_whitespace().filter_map(Prefix::parse).any(|network| network.contains(one)))
+    static NETWORKS: LazyLock<[Vec<Prefix>; RFCS.len()]> =
+        LazyLock::new(|| RFCS.map(|(_, networks)| networks.split_whitespace().filter_map(Prefix::parse).collect()));
+    let at = RFCS.iter().position(|(own, _)| *own == number)?;
+    Some(NETWORKS[at].iter().any(|network| network.contains(one)))
 }
 
 pub(super) fn attribute(one: &Address, name: &str) -> Option<String> {
@@ -134,18 +141,26 @@ pub(super) fn attribute(one: &Address, name: &str) -> Option<String> {
 
 /// Returns the addresses that `include` or else `exclude` leaves. As in go-sockaddr, several networks, RFCs or types
 /// each give a list of their own, so that an `exclude` of two leaves whatever either leaves.
-pub(super) fn select(list: &[Address], includes: bool, selector: &str, wanted: &str) -> Option<Vec<Address>> {
+pub(super) fn select(
+    list: &[Address],
+    includes: bool,
+    selector: &str,
+    wanted: &str,
+    budget: &mut Budget,
+) -> Option<Vec<Address>> {
     let (selector, choices) = (selector.to_ascii_lowercase(), Vec::from_iter(wanted.split('|')));
+    budget.visit(list.len().saturating_mul(choices.len()), "")?;
     let pairs: Vec<(&Address, &str)> = match &*selector {
         "network" | "rfc" | "rfcs" => choices.iter().flat_map(|it| list.iter().map(move |one| (one, *it))).collect(),
         "type" => list.iter().flat_map(|one| choices.iter().map(move |it| (one, *it))).collect(),
         _ => list.iter().map(|one| (one, wanted)).collect(),
     };
-    let (pattern, mut kept) = (Regex::new(wanted).ok(), Vec::new());
+    let pattern = matches!(&*selector, "name" | "port" | "address").then(|| budget.compile(wanted)).flatten();
+    let mut kept = Vec::new();
     for (one, wanted) in pairs {
         let holds = match &*selector {
-            "name" | "port" => pattern.as_ref()?.is_match(&attribute(one, &selector)?),
-            "address" => pattern.as_ref()?.is_match(&attribute(one, "string")?),
+            "name" | "port" => budget.is_match(pattern.as_ref()?, &attribute(one, &selector)?)?,
+            "address" => budget.is_match(pattern.as_ref()?, &attribute(one, "string")?)?,
             "network" => Prefix::parse(wanted)?.contains(one),
             "rfc" | "rfcs" => is_of_rfc(one, wanted)?,
             "size" => wanted.parse::<u32>().ok().filter(|bits| *bits <= Prefix::of(one).width())? == one.bits,
@@ -157,6 +172,7 @@ pub(super) fn select(list: &[Address], includes: bool, selector: &str, wanted: &
             _ => return None,
         };
         kept.extend((holds == includes).then(|| one.clone()));
+        budget.require(kept.len() <= LIST_MAX)?;
     }
     Some(kept)
 }
@@ -217,7 +233,7 @@ fn compare(one: &Address, other: &Address, key: &str) -> Option<Ordering> {
 
 /// Sorts by insertion, as Go does up to 12 items. The keys may contradict themselves, which would make the standard
 /// sort panic.
-pub(super) fn sort(list: &mut [Address], keys: &str) -> Option<()> {
+pub(super) fn sort(list: &mut [Address], keys: &str, budget: &mut Budget) -> Option<()> {
     let keys = keys.to_ascii_lowercase();
     let order = |one: &Address, other: &Address| {
         keys.split(',').map(str::trim).try_fold(Ordering::Equal, |earlier, key| {
@@ -227,6 +243,7 @@ pub(super) fn sort(list: &mut [Address], keys: &str) -> Option<()> {
     };
     for mut at in 1..list.len() {
         while at > 0 && order(&list[at], &list[at - 1])?.is_lt() {
+            budget.spend(keys.len())?;
             list.swap(at, at - 1);
             at -= 1;
         }

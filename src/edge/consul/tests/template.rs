@@ -3,7 +3,12 @@
 use proptest::prelude::*;
 
 use super::interfaces;
-use crate::edge::consul::template::evaluate;
+use crate::edge::consul::template::{self, Budget};
+use crate::edge::net::interfaces::InterfaceAddress;
+
+fn evaluate(text: &str, all: &[InterfaceAddress]) -> Result<String, &'static str> {
+    template::evaluate(text, all, &mut Budget::default())
+}
 
 #[test]
 fn the_usual_templates_find_their_addresses() {
@@ -53,6 +58,39 @@ fn other_templates_are_refused() {
     ] {
         assert!(evaluate(template, &interfaces()).is_err(), "{template}");
     }
+}
+
+#[test]
+fn costly_templates_are_refused() {
+    let many = r#"| include "type" "ip|ip|ip|ip|ip|ip|ip" "#.repeat(4);
+    for (pipeline, cause) in [
+        (format!(r#"{many} | join "address" "{}""#, " ".repeat(100_000)), "longer than"),
+        (format!(r#"{many} | join "address" "{}""#, " ".repeat(3000)), "too much"),
+        (format!(r#"{many} | include "type" "{}ip" | attr "name""#, "ip|".repeat(1000)), "too much"),
+        (format!(r#"{many} | sort "{}-name" | attr "name""#, "port,".repeat(100)), "too much"),
+        (format!(r#"{} | attr "name""#, r"| exclude name `\w{200}` ".repeat(100)), "too much"),
+    ] {
+        let refusal = evaluate(&format!("{{{{ . {pipeline} }}}}"), &interfaces()).map(|text| text.len()).unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}: {pipeline:.300}");
+    }
+}
+
+#[test]
+fn the_templates_of_a_configuration_share_one_budget() {
+    let (all, mut budget) = (interfaces(), Budget::default());
+    let mut next = |text| template::evaluate(text, &all, &mut budget);
+    let served = (0..2000).take_while(|_| next(r#"{{ GetInterfaceIP "eth0" }}"#).is_ok()).count();
+    assert!((200..2000).contains(&served), "{served}");
+    assert_eq!(next("10.1.1.1").as_deref(), Ok("10.1.1.1"));
+}
+
+#[test]
+fn the_usual_templates_serve_a_machine_with_thousands_of_addresses() {
+    let mut all = interfaces();
+    let bridge = all.iter().find(|one| one.name.starts_with("docker")).unwrap().clone();
+    all.extend(std::iter::repeat_n(bridge, 5000));
+    let text = r#"{{ GetPrivateIP }} {{ GetInterfaceIP "eth0" }}"#.repeat(2);
+    assert_eq!(evaluate(&text, &all).as_deref(), Ok(&*"10.0.0.5 10.0.0.5".repeat(2)));
 }
 
 proptest! {

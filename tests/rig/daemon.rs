@@ -205,7 +205,11 @@ pub fn program_at(path: &Path) -> Command {
 
 /// Starts `holdfastd agent` with `rpc` as its address for servers, and with ports of its own for its clients.
 pub fn start_like_consul(rpc: SocketAddr, dir: &Path, flags: &[&str]) -> Daemon {
-    let mut command = program();
+    run_like_consul(program(), rpc, dir, flags)
+}
+
+/// Like [`start_like_consul`], with a `command` that runs the program.
+pub fn run_like_consul(mut command: Command, rpc: SocketAddr, dir: &Path, flags: &[&str]) -> Daemon {
     command.args(["agent", &format!("-bind={}", rpc.ip()), &format!("-server-port={}", rpc.port())]);
     command.args([format!("-node=n{}", rpc.port()), format!("-client={}", rpc.ip())]).arg("-data-dir").arg(dir);
     command.args(["http", "dns"].map(|name| format!("-{name}-port={}", super::own_address().port()))).args(flags);

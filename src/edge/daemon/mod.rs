@@ -83,7 +83,7 @@ pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     let source = &ConfigReader::from(source.clone());
     run_with(source, |loaded, logs| {
         dev_summary::begin(&loaded.config, &logs);
-        serve(source, loaded, signals, logs, drop)
+        serve(source, loaded, signals, logs, Notifier::from_environment(), drop)
     })
 }
 
@@ -156,10 +156,11 @@ fn serve(
     loaded: LoadedConfig,
     mut signals: Signals,
     logs: Logs,
+    notifier: Notifier,
     on_listening: impl FnOnce(Listening),
 ) -> Result<u8, String> {
     if loaded.config.relay.is_some() {
-        return relay::serve(source, loaded, signals, logs, None);
+        return relay::serve(source, loaded, signals, logs, notifier, None);
     }
     let config = &loaded.config;
     let clock = SystemClock::start();
@@ -239,7 +240,7 @@ fn serve(
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
     let channels = Channels { messages, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&waker) };
-    let mut services = Services {
+    let services = Services {
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
         consensus: consensus.channel.take().ok_or("the consensus thread has no channel")?,
@@ -252,7 +253,7 @@ fn serve(
         logs: Some(logs),
         audit,
         backups: Some(BackupFolder::new(config, folder.path())),
-        notifier: Notifier::from_environment(),
+        notifier,
         keyring: Some(keyring),
         reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,
@@ -266,9 +267,8 @@ fn serve(
     };
     let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
     if needs_others && !loaded.tls.faults.is_empty() {
-        // A server that its peers reject may never become ready, and systemd passes no reload on before that
-        // (`unit_reload`). But a new certificate arrives by a reload.
-        services.notifier.ready();
+        // A server that its peers reject may never become ready, and a new certificate arrives by a reload.
+        services.notifier.needs_operator();
     }
     owner.restore();
     on_listening(listening);

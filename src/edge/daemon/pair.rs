@@ -18,6 +18,7 @@ use crate::edge::consul::settings::keys::{Translation, translate};
 use crate::edge::net::interfaces;
 use crate::edge::storage::files::DataFolder;
 use crate::edge::sys::signals::Signals;
+use crate::edge::sys::systemd::Notifier;
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 
@@ -115,7 +116,7 @@ fn run(
         let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
         return run_with(&reader, |loaded, logs| {
             begin()?;
-            serve(&reader, loaded, signals, logs, drop).map(after_leaving)
+            serve(&reader, loaded, signals, logs, Notifier::from_environment(), drop).map(after_leaving)
         });
     }
     let for_server = Arc::clone(&read_all);
@@ -145,10 +146,12 @@ fn serve_both(
     let server_signals = signals.split_off().map_err(system)?;
     let (mut stop, mut stop_agent) = (server_signals.stopper().map_err(system)?, signals.stopper().map_err(system)?);
     let (sender, listening) = crossbeam_channel::bounded(1);
-    let server_logs = logs.clone();
+    let (server_logs, server_notifier) = (logs.clone(), Notifier::from_environment());
+    let notifier = server_notifier.split_off();
     thread::scope(|scope| {
         let server = scope.spawn(move || {
-            let status = serve(reader, loaded, server_signals, server_logs, move |at| _ = sender.send(at));
+            let status =
+                serve(reader, loaded, server_signals, server_logs, server_notifier, move |at| _ = sender.send(at));
             let _ = stop_agent.write_all(&[0]);
             status
         });
@@ -157,7 +160,9 @@ fn serve_both(
             let server = OwnServer { config, listening, state_dir };
             let reader = ConfigReader::new(move |before| server.agent_config(read_all()?, before));
             let loaded = reader.read_all().inspect_err(|errors| report(errors));
-            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs, other_half))
+            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| {
+                relay::serve(&reader, loaded, signals, logs, notifier, other_half)
+            })
         });
         // The write fails if the server has ended first.
         let _ = stop.write_all(&[0]);

@@ -64,6 +64,7 @@ pub(super) fn serve(
     mut loaded: LoadedConfig,
     signals: Signals,
     logs: Logs,
+    notifier: Notifier,
     own_server: Option<super::Listening>,
 ) -> Result<u8, String> {
     let _state_dir = set_up_node(&mut loaded)?;
@@ -118,7 +119,7 @@ pub(super) fn serve(
         logs: Some(logs),
         audit: config.audit_file.as_deref().map(Audit::start).transpose()?.map(|audit| audit.with_rotation(config)),
         backups: None,
-        notifier: Notifier::from_environment(),
+        notifier,
         keyring: None,
         reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,

@@ -329,6 +329,8 @@ impl<M: Machine> EventLoop<M> {
     pub(crate) fn run(mut self) -> io::Result<(u8, Services)> {
         self.adopt_public_certificate();
         let mut events = Events::with_capacity(EVENTS_MAX);
+        self.services.notifier.running();
+        self.notify_waiting();
         self.leave_clients_to_predecessor();
         self.drain_outputs();
         let mut timer = TurnTimer::start();
@@ -592,10 +594,6 @@ impl<M: Machine> EventLoop<M> {
             Timer::Linger(conn) => self.continue_lingering(conn),
             Timer::Dial(ticket) => self.dial_timed_out(now, ticket),
             Timer::Watchdog => {
-                // Killing a server that is waiting for bootstrap or for a majority would not help it.
-                if !self.ready {
-                    self.services.notifier.still_starting();
-                }
                 self.services.notifier.feed_watchdog();
                 self.notify_waiting();
                 if let Some(interval) = self.services.notifier.watchdog_interval() {

@@ -147,7 +147,7 @@ impl<M: Machine> EventLoop<M> {
             // A successor that cannot serve must not replace a relay that can.
             Output::NeedsOperator if self.ready || super::upgrade::is_successor() => {}
             Output::NeedsOperator => {
-                self.services.notifier.ready();
+                self.services.notifier.needs_operator();
                 self.notify_waiting();
             }
             Output::Exit { status } => self.exit = Some(status),

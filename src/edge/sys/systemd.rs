@@ -3,6 +3,9 @@
 //!
 //! Notifying never blocks. A datagram that does not fit into the manager's socket is queued, and a later one replaces
 //! it if that loses nothing. Without a service manager everything here is a no-op.
+//!
+//! The manager sees one process, which may have two event loops. It is ready once both are, it reloads while either
+//! does, and its watchdog is fed only while both run.
 
 use std::collections::VecDeque;
 use std::env;
@@ -12,6 +15,7 @@ use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sd_notify::NotifyState;
@@ -27,20 +31,55 @@ const WAITING_MAX: usize = 16;
 /// Number of watchdog intervals by which a slow start's timeout is extended.
 const TURNS_OF_A_LONG_START: u32 = 4;
 
-/// Sends state notifications to the service manager.
-#[derive(Debug, Default)]
+/// One event loop's handle on the notifications of its process.
+#[derive(Debug)]
 pub(crate) struct Notifier {
+    process: Arc<Mutex<Process>>,
+    /// The index of this loop in [`Process::loops`].
+    at: usize,
+}
+
+/// The state of the process, as the service manager has been told.
+#[derive(Debug, Default)]
+struct Process {
     socket: Option<UnixDatagram>,
     waiting: VecDeque<String>,
     watchdog: Option<Duration>,
-    /// Whether `READY=1` has been sent.
+    loops: Vec<LoopState>,
     sent_ready: bool,
+    sent_stopping: bool,
     /// Whether another process has become the main process of the service.
     passed_on: bool,
+    /// Whether only a reload can make the process ready.
+    needs_operator: bool,
+}
+
+/// What one event loop has reported.
+#[derive(Debug, Default)]
+struct LoopState {
+    /// Whether the loop has its listeners, and has not ended.
+    is_running: bool,
+    is_ready: bool,
+    is_reloading: bool,
+    /// Whether the loop has given a sign of life since the last `WATCHDOG=1`.
+    has_fed: bool,
+    status: String,
+}
+
+impl Default for Notifier {
+    fn default() -> Notifier {
+        Notifier::of(Process::default())
+    }
+}
+
+impl Drop for Notifier {
+    fn drop(&mut self) {
+        self.process().loops[self.at].is_running = false;
+    }
 }
 
 impl Notifier {
-    /// Creates a notifier from the environment variables that the service manager has set.
+    /// Creates the process's notifier from the environment variables that the service manager has set.
     pub(crate) fn from_environment() -> Notifier {
         let watchdog = sd_notify::watchdog_enabled();
         let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Notifier::default() };
@@ -62,74 +101,131 @@ impl Notifier {
             [b'@', name @ ..] => socket.connect_addr(&UnixAddress::from_abstract_name(name)?)?,
             _ => socket.connect(address)?,
         }
-        Ok(Notifier { socket: Some(socket), waiting: VecDeque::new(), watchdog, ..Notifier::default() })
+        let watchdog = watchdog.filter(|timeout| !timeout.is_zero());
+        Ok(Notifier::of(Process { socket: Some(socket), watchdog, ..Process::default() }))
+    }
+
+    fn of(process: Process) -> Notifier {
+        Notifier { process: Arc::new(Mutex::new(Process { loops: vec![LoopState::default()], ..process })), at: 0 }
+    }
+
+    /// Returns the handle of a further loop. Call it before any loop runs.
+    pub(crate) fn split_off(&self) -> Notifier {
+        let mut process = self.process();
+        process.loops.push(LoopState::default());
+        Notifier { process: Arc::clone(&self.process), at: process.loops.len() - 1 }
+    }
+
+    fn process(&self) -> MutexGuard<'_, Process> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the interval at which to feed the watchdog, which is half of its timeout.
     pub(crate) fn watchdog_interval(&self) -> Option<Duration> {
-        self.watchdog.filter(|interval| self.socket.is_some() && !interval.is_zero()).map(|interval| interval / 2)
+        self.process().watchdog_interval()
     }
 
-    /// `READY=1`
-    pub(crate) fn ready(&mut self) {
-        self.sent_ready = true;
-        self.tell(&[NotifyState::Ready]);
+    /// Records that the loop has opened its listeners and begins to run.
+    pub(crate) fn running(&self) {
+        self.advance(|process| process.loops[self.at].is_running = true);
     }
 
-    /// Sends `READY=1` at the end of a reload. A reload during startup is not reported, so that it does not end the
-    /// startup.
-    pub(crate) fn reloaded(&mut self) {
-        if self.sent_ready {
-            self.tell(&[NotifyState::Ready]);
+    /// Records that the loop serves requests.
+    pub(crate) fn ready(&self) {
+        self.advance(|process| process.loops[self.at].is_ready = true);
+    }
+
+    /// Ends the start although the loop does not serve, because systemd passes no reload on before that (`unit_reload`).
+    pub(crate) fn needs_operator(&self) {
+        self.advance(|process| process.needs_operator = true);
+    }
+
+    /// Makes a change, and sends `READY=1` if that ends the start.
+    fn advance(&self, change: impl FnOnce(&mut Process)) {
+        let mut process = self.process();
+        change(&mut process);
+        let has_started = process.loops.iter().all(|one| one.is_running && (one.is_ready || process.needs_operator));
+        if has_started && !process.sent_stopping && !std::mem::replace(&mut process.sent_ready, true) {
+            process.tell(&[NotifyState::Ready]);
         }
     }
 
-    /// `RELOADING=1`, with the time that the manager compares the end with.
-    pub(crate) fn reloading(&mut self) {
-        if !self.sent_ready {
+    /// Sends `RELOADING=1`, with the time that the manager compares the end with. A reload during startup is not
+    /// reported, so that it does not end the startup.
+    pub(crate) fn reloading(&self) {
+        let mut process = self.process();
+        if !process.sent_ready || process.sent_stopping {
             return;
         }
+        process.loops[self.at].is_reloading = true;
         match NotifyState::monotonic_usec_now() {
-            Ok(now) => self.tell(&[NotifyState::Reloading, now]),
-            Err(_) => self.tell(&[NotifyState::Reloading]),
+            Ok(now) => process.tell(&[NotifyState::Reloading, now]),
+            Err(_) => process.tell(&[NotifyState::Reloading]),
         }
     }
 
-    /// `STOPPING=1`
-    pub(crate) fn stopping(&mut self) {
-        self.tell(&[NotifyState::Stopping]);
+    /// Sends `READY=1` at the end of a reload, unless another loop still reloads.
+    pub(crate) fn reloaded(&self) {
+        let mut process = self.process();
+        let was_reported = std::mem::take(&mut process.loops[self.at].is_reloading);
+        if was_reported && !process.sent_stopping && process.loops.iter().all(|one| !one.is_reloading) {
+            process.tell(&[NotifyState::Ready]);
+        }
+    }
+
+    /// Sends `STOPPING=1`, once.
+    pub(crate) fn stopping(&self) {
+        let mut process = self.process();
+        if !std::mem::replace(&mut process.sent_stopping, true) {
+            process.tell(&[NotifyState::Stopping]);
+        }
     }
 
     /// Sends `MAINPID=`, which makes `pid` the main process. This process sends nothing afterwards.
-    pub(crate) fn pass_on(&mut self, pid: u32) {
-        self.tell(&[NotifyState::MainPid(pid)]);
-        self.passed_on = true;
+    pub(crate) fn pass_on(&self, pid: u32) {
+        let mut process = self.process();
+        process.tell(&[NotifyState::MainPid(pid)]);
+        process.passed_on = true;
     }
 
-    /// `STATUS=`, one line.
-    pub(crate) fn status(&mut self, text: &str) {
-        let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    /// Sends `STATUS=`, one line with the texts of all loops.
+    pub(crate) fn status(&self, text: &str) {
+        let mut process = self.process();
+        process.loops[self.at].status = text.replace(char::is_control, " ");
+        let texts = process.loops.iter().map(|one| one.status.as_str()).filter(|text| !text.is_empty());
+        let line = Vec::from_iter(texts).join("; ");
         // Only the last one counts.
-        self.waiting.retain(|waiting| !waiting.starts_with("STATUS="));
-        self.tell(&[NotifyState::Status(&line)]);
+        process.waiting.retain(|waiting| !waiting.starts_with("STATUS="));
+        process.tell(&[NotifyState::Status(&line)]);
     }
 
-    /// `WATCHDOG=1`
-    pub(crate) fn feed_watchdog(&mut self) {
+    /// Gives the loop's sign of life, and sends `WATCHDOG=1` once every running loop has.
+    ///
+    /// Also extends the start by a few intervals, because killing a server that waits for others would not help it.
+    pub(crate) fn feed_watchdog(&self) {
+        let mut process = self.process();
+        process.loops[self.at].has_fed = true;
         // A second notification is useless while one is queued.
-        if self.waiting.is_empty() {
-            self.tell(&[NotifyState::Watchdog]);
+        if process.loops.iter().any(|one| one.is_running && !one.has_fed) || !process.waiting.is_empty() {
+            return;
         }
+        process.loops.iter_mut().for_each(|one| one.has_fed = false);
+        if let Some(interval) = process.watchdog_interval().filter(|_| !process.sent_ready) {
+            let micros = u32::try_from((interval * TURNS_OF_A_LONG_START).as_micros()).unwrap_or(u32::MAX);
+            process.tell(&[NotifyState::ExtendTimeoutUsec(micros)]);
+        }
+        process.tell(&[NotifyState::Watchdog]);
     }
 
-    /// Sends `EXTEND_TIMEOUT_USEC=` during a slow start that a restart would not speed up. It lasts a few watchdog
-    /// intervals and must be repeated in each.
-    pub(crate) fn still_starting(&mut self) {
-        let Some(interval) = self.watchdog_interval() else { return };
-        let micros = u32::try_from((interval * TURNS_OF_A_LONG_START).as_micros()).unwrap_or(u32::MAX);
-        if self.waiting.is_empty() {
-            self.tell(&[NotifyState::ExtendTimeoutUsec(micros)]);
-        }
+    /// Sends as many queued datagrams as fit. Returns whether some remain.
+    pub(crate) fn send_waiting(&self) -> bool {
+        self.process().send_waiting()
+    }
+}
+
+impl Process {
+    fn watchdog_interval(&self) -> Option<Duration> {
+        self.watchdog.map(|timeout| timeout / 2)
     }
 
     fn tell(&mut self, states: &[NotifyState<'_>]) {
@@ -143,8 +239,7 @@ impl Notifier {
         self.send_waiting();
     }
 
-    /// Sends as many queued datagrams as fit. Returns whether some remain.
-    pub(crate) fn send_waiting(&mut self) -> bool {
+    fn send_waiting(&mut self) -> bool {
         let Some(socket) = &self.socket else { return false };
         while let Some(text) = self.waiting.front() {
             match socket.send(text.as_bytes()) {
@@ -232,12 +327,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
-        let mut notifier = Notifier::to(path.as_os_str(), Some(Duration::from_secs(30))).unwrap();
+        let notifier = Notifier::to(path.as_os_str(), Some(Duration::from_secs(30))).unwrap();
         assert_eq!(notifier.watchdog_interval(), Some(Duration::from_secs(15)));
+        notifier.running();
         // A reload during the start says nothing.
         notifier.reloading();
         notifier.reloaded();
-        notifier.still_starting();
+        notifier.feed_watchdog();
         notifier.status("leader\nhf1");
         notifier.ready();
         notifier.feed_watchdog();
@@ -245,6 +341,7 @@ mod tests {
         notifier.reloaded();
         notifier.stopping();
         assert_eq!(receive(&manager), "EXTEND_TIMEOUT_USEC=60000000\n");
+        assert_eq!(receive(&manager), "WATCHDOG=1\n");
         assert_eq!(receive(&manager), "STATUS=leader hf1\n");
         assert_eq!(receive(&manager), "READY=1\n");
         assert_eq!(receive(&manager), "WATCHDOG=1\n");
@@ -256,10 +353,49 @@ mod tests {
     }
 
     #[test]
+    fn two_loops_report_as_one_process() {
+        type Report = fn(&Notifier);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("notify");
+        let manager = UnixDatagram::bind(&path).unwrap();
+        let server = Notifier::to(path.as_os_str(), None).unwrap();
+        let agent = server.split_off();
+        let sent = |by: &Notifier, report: Report| {
+            report(by);
+            by.process().tell(&[NotifyState::Custom("END")]);
+            let all = std::iter::repeat_with(|| receive(&manager)).take_while(|text| text != "END\n");
+            all.map(|text| text.lines().next().unwrap().to_owned()).collect::<String>()
+        };
+        let steps: [(&Notifier, Report, &str); 15] = [
+            (&server, Notifier::running, ""),
+            (&server, Notifier::ready, ""),
+            (&agent, Notifier::running, ""),
+            (&agent, Notifier::ready, "READY=1"),
+            (&agent, |it| it.status("relay"), "STATUS=relay"),
+            (&server, |it| it.status("leader"), "STATUS=leader; relay"),
+            (&agent, Notifier::feed_watchdog, ""),
+            (&agent, Notifier::feed_watchdog, ""),
+            (&server, Notifier::feed_watchdog, "WATCHDOG=1"),
+            (&server, Notifier::reloading, "RELOADING=1"),
+            (&agent, Notifier::reloading, "RELOADING=1"),
+            (&server, Notifier::reloaded, ""),
+            (&agent, Notifier::reloaded, "READY=1"),
+            (&agent, Notifier::stopping, "STOPPING=1"),
+            (&server, Notifier::stopping, ""),
+        ];
+        for (nth, (by, report, wanted)) in steps.into_iter().enumerate() {
+            assert_eq!(sent(by, report), wanted, "step {nth}");
+        }
+        drop(agent);
+        assert_eq!(sent(&server, Notifier::feed_watchdog), "WATCHDOG=1");
+    }
+
+    #[test]
     fn an_abstract_name_is_reached_too() {
         let name = format!("holdfast-notify-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&UnixAddress::from_abstract_name(&name).unwrap()).unwrap();
-        let mut notifier = Notifier::to(OsStr::new(&format!("@{name}")), None).unwrap();
+        let notifier = Notifier::to(OsStr::new(&format!("@{name}")), None).unwrap();
+        notifier.running();
         notifier.ready();
         assert_eq!(receive(&manager), "READY=1\n");
     }
@@ -270,12 +406,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
-        let mut notifier = Notifier::to(path.as_os_str(), None).unwrap();
+        let notifier = Notifier::to(path.as_os_str(), None).unwrap();
+        notifier.running();
         for number in 0..10_000 {
             notifier.status(&format!("{number}"));
         }
         notifier.ready();
-        assert_eq!(notifier.waiting, ["STATUS=9999\n", "READY=1\n"]);
+        assert_eq!(notifier.process().waiting, ["STATUS=9999\n", "READY=1\n"]);
         assert!(notifier.send_waiting(), "the queue of a socket has a cap");
         while receive(&manager) != "READY=1\n" {
             notifier.send_waiting();
@@ -285,7 +422,7 @@ mod tests {
 
     #[test]
     fn without_a_manager_nothing_happens() {
-        let mut notifier = Notifier::default();
+        let notifier = Notifier::default();
         notifier.ready();
         assert_eq!(notifier.watchdog_interval(), None);
         assert!(!notifier.send_waiting());

@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::rig::daemon::{LISTENING, SERVING, program};
+use crate::rig::daemon::{LISTENING, SERVING, program, run_like_consul};
 use crate::rig::received::Item;
 use crate::rig::rpc::call_once;
 use crate::rig::{self, Daemon, Peer, RpcConn, Setup, TIMEOUT, eventually, json, msgpack};
@@ -354,6 +355,33 @@ fn service_manager_notifications_arrive_in_order() {
     manager.until("READY=1");
     daemon.signal(Signal::TERM);
     manager.until("STOPPING=1");
+    assert_eq!(daemon.exit().code(), Some(0));
+}
+
+#[test]
+fn a_server_with_an_agent_is_ready_once_and_only_if_consuls_port_serves() {
+    let (manager, dir) = (Manager::new(), tempfile::tempdir().unwrap());
+    let start = |flags: &[&str]| {
+        let mut command = program();
+        command.env("NOTIFY_SOCKET", &manager.path);
+        run_like_consul(command, rig::own_address(), dir.path(), &[&["-dev"], flags].concat())
+    };
+    let port = rig::own_address();
+    let flags = [format!("-client={}", port.ip()), format!("-http-port={}", port.port())];
+    let flags = flags.each_ref().map(String::as_str);
+
+    let taken = TcpListener::bind(port).unwrap();
+    assert_eq!(start(&flags).exit().code(), Some(2));
+    let all = manager.until("STOPPING=1").concat();
+    assert!(!all.contains("READY=1"), "{all}");
+    drop(taken);
+
+    let mut daemon = start(&flags);
+    manager.until("READY=1");
+    assert_eq!(rig::HttpClient::dial(port).get("/v1/kv/none").status, 404);
+    daemon.signal(Signal::TERM);
+    let all = manager.until("STOPPING=1").concat();
+    assert!(!all.contains("READY=1"), "{all}");
     assert_eq!(daemon.exit().code(), Some(0));
 }
 

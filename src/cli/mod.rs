@@ -16,6 +16,7 @@ mod enrolment;
 mod export_stream;
 mod follow;
 mod given_secrets;
+mod hedging;
 mod help;
 mod input;
 mod kv;
@@ -43,6 +44,7 @@ use std::io;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
@@ -159,18 +161,19 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
+    let began = Instant::now();
     if let (Command::Service(command), None) = (&cli.command, &cli.global.region)
         && let Some(exit) = service::local::run(&context, &cli.global, out, command)?
     {
         return Ok(exit);
     }
     let calls_server = region::calls_server(&cli.command);
-    let unreached = connect(&cli, &mut context).inspect_err(|failure| {
+    let unreached = connect(&cli, &mut context, began).inspect_err(|failure| {
         *detail = is_unanswered(failure, false).then(|| about_address(&cli.global, &context));
     })?;
     let lacks_profile = calls_server && !context.has_profile;
     let is_bench = matches!(cli.command, Command::Bench(_));
-    context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
+    context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region).after(began.elapsed())));
     let selected = target::select(&mut context, &mut cli.command);
     let mut watched = long_commands::Output::new(&context, &cli.command, out);
     let out: &mut dyn Write = &mut watched;
@@ -222,11 +225,22 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
 
 /// Gives `context` the servers, the credentials and the region of a command. Returns the failure that has left the
 /// region unknown, if the command is to run all the same.
-fn connect(cli: &Cli, context: &mut Context) -> Result<Option<Failure>, Failure> {
+fn connect(cli: &Cli, context: &mut Context, began: Instant) -> Result<Option<Failure>, Failure> {
     let calls_server = region::calls_server(&cli.command);
     let apply = if concerns_agent(&cli.command) { profile_use::apply } else { profile_use::apply_or_machine };
     let has_profile = calls_server && apply(&cli.global, context)?;
+    // These commands have limits of their own, and may outlast an outage.
+    let may_wait = match &cli.command {
+        Command::Var(args::VarCommand::Lock(lock)) => lock.command.is_none() && !lock.wait.is_zero(),
+        command => matches!(command, Command::Var(args::VarCommand::Watch(_))),
+    };
+    if has_profile && !may_wait {
+        check_time_left(&cli.global, began)?;
+    }
     if cli.global.region.is_some() {
+        if calls_server && !has_profile && !matches!(cli.command, Command::Bench(_)) {
+            region::prefer_answering(&mut context.settings).or_else(|why| if may_wait { Ok(()) } else { Err(why) })?;
+        }
         region::check_named(&cli.global, context, &cli.command)?;
     } else if calls_server && !has_profile {
         // `var lock` may wait for the servers, and then asks again.
@@ -237,6 +251,11 @@ fn connect(cli: &Cli, context: &mut Context) -> Result<Option<Failure>, Failure>
         }
     }
     Ok(None)
+}
+
+/// Fails if the search for a server, which `began` at that time, has used up `--timeout`.
+fn check_time_left(global: &Global, began: Instant) -> Result<(), Failure> {
+    if began.elapsed() < global.timeout { Ok(()) } else { Err(client::Error::Deadline { sent: true }.into()) }
 }
 
 /// Whether a failure means that no server has answered at the command's address. A benchmark has its own connections,

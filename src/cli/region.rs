@@ -1,13 +1,16 @@
 //! Chooses the region of a command: the one that `--region` names, or else that of the server.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use crate::cli::args::{
     ADDRESS_VARIABLE, ANY_NAME, CA_VARIABLE, CaCommand, Command, ConsulCommand, DEFAULT_ADDRESS, ExportArgs, Global,
     OperatorCommand, ProfileCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
 };
+use crate::cli::hedging::Hedged;
 use crate::cli::{Context, Failure, environment, settings};
-use crate::client::{self, Client, Settings};
+use crate::client::{self, Class, Client, Settings};
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::ErrorKind;
 use crate::wire::methods::{self};
@@ -91,9 +94,9 @@ fn is_default(global: &Global) -> bool {
 /// Fails if no server answers after a wait, which the command would only repeat. With `needs_holdfast`, also fails if
 /// another program answers.
 fn request_region(settings: Settings, needs_holdfast: bool) -> Result<Reached, Failure> {
-    let (client, began) = (Client::new(settings), Instant::now());
-    let request = GenericRequest::default();
-    let region = match client.invoke(methods::HoldfastHealth, &request) {
+    let (began, request) = (Instant::now(), GenericRequest::default());
+    let (client, health) = first_answer(&settings);
+    let region = match health {
         Ok(process) if !process.region.is_empty() => process.region,
         Err(error)
             if needs_holdfast
@@ -110,14 +113,50 @@ fn request_region(settings: Settings, needs_holdfast: bool) -> Result<Reached, F
             <[String; 1]>::try_from(known).map_or_else(|_| DEFAULT.to_owned(), |[only]| only)
         }
         Err(error) if !matches!(error, client::Error::Deadline { .. }) && began.elapsed() < IMMEDIATE => {
-            let address = client.settings().address.clone();
-            return Ok(Reached { region: String::new(), address, failure: Some(error.into()) });
+            return Ok(Reached { region: String::new(), address: settings.address, failure: Some(error.into()) });
         }
         Err(error) => return Err(error.into()),
     };
-    let mut addresses = client.settings().addresses();
+    let mut addresses = settings.addresses();
     addresses.sort_by_key(|address| *address != client.address());
     Ok(Reached { region, address: addresses.join(","), failure: None })
+}
+
+/// Returns the first server's answer to `Holdfast.Health` with that server's client, or else the most telling error.
+fn first_answer(settings: &Settings) -> (Client, Result<HealthResponse, client::Error>) {
+    let (addresses, own) = (settings.addresses().into_iter().map(str::to_owned).collect(), settings.clone());
+    let mut results = Hedged::new(addresses, settings.timeout, move |address, limit| {
+        let client = Client::new(Settings { address: address.to_owned(), ..own.clone() });
+        let health = client.invoke_within(methods::HoldfastHealth, &GenericRequest::default(), limit);
+        (client, health)
+    });
+    let (mut failed, mut causes) = (None, Vec::new());
+    for (client, health) in &mut results {
+        match health {
+            Err(client::Error::Connect { address, cause }) => causes.push((address, io::Error::other(cause))),
+            Err(error) if error.answer().is_none() => failed = failed.or(Some((client, Err(error)))),
+            Err(error) if error.class() == Class::NotLeader => failed = Some((client, Err(error))),
+            health => return (client, health),
+        }
+    }
+    failed.unwrap_or_else(|| {
+        let (addresses, errors): (Vec<String>, Vec<io::Error>) = causes.into_iter().unzip();
+        let causes = Vec::from_iter(addresses.iter().map(String::as_str).zip(errors));
+        let error =
+            if results.is_complete() { client::unreachable(&causes) } else { client::Error::Deadline { sent: true } };
+        (Client::new(settings.clone()), Err(error))
+    })
+}
+
+/// Puts a server that answers first among several, for a command that need not ask for the region.
+///
+/// # Errors
+/// As [`request_region`].
+pub(super) fn prefer_answering(settings: &mut Settings) -> Result<(), Failure> {
+    if settings.addresses().len() > 1 {
+        settings.address = request_region(settings.clone(), false)?.address;
+    }
+    Ok(())
 }
 
 /// Refuses `--region global` for a command that acts on a process of another region. The process cannot tell that name

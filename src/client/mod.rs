@@ -81,13 +81,14 @@ pub(crate) use crate::client::transport::http;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::transport::pool::{connect, connect_to_first};
 #[cfg(feature = "server")]
-pub(crate) use crate::client::transport::socket::Channel;
+pub(crate) use crate::client::transport::socket::{Channel, TimedSocket};
 
 use crate::client::counters::LiveCounters;
 use crate::client::keepalive::KeepAliveThread;
 use crate::client::methods::{is_read, takes_stamp};
 use crate::client::retry::CallKind;
-use crate::client::transport::pool::{Pool, unreachable};
+use crate::client::transport::pool::Pool;
+pub(crate) use crate::client::transport::pool::unreachable;
 pub(crate) use crate::client::transport::tls_failure::explained;
 
 /// The maximum size of a reply in bytes. The client closes a connection that delivers a longer one.
@@ -315,7 +316,7 @@ impl Client {
     /// # Errors
     /// Returns the same errors as [`Client::call`]. If the server rejects the header, the error is [`Error::Answered`].
     pub fn stream<Q: Msg>(&self, method: &str, argument: &Q) -> Result<Stream, Error> {
-        let deadline = Instant::now() + self.core.settings.timeout;
+        let deadline = self.core.shortened(Instant::now() + self.core.settings.timeout);
         let addresses = self.core.pool.addresses();
         let first = self.core.preferred.load(Ordering::Relaxed);
         let argument = argument.to_bytes();

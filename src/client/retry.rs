@@ -82,6 +82,21 @@ impl Core {
         deadline: Instant,
         body: &mut dyn FnMut() -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failed> {
+        let Some(interactive) = &self.interactive else { return self.retry(method, kind, deadline, body) };
+        // The limit of a renewal follows from the TTL of its lock.
+        let (began, deadline) = (Instant::now(), if renews_lock(method) { deadline } else { self.shortened(deadline) });
+        let result = self.retry(method, kind, deadline, body);
+        interactive.note_end(began.elapsed(), !result.as_ref().is_err_and(|failed| failed.error.answer().is_none()));
+        result
+    }
+
+    fn retry(
+        &self,
+        method: &str,
+        kind: CallKind,
+        deadline: Instant,
+        body: &mut dyn FnMut() -> Option<Vec<u8>>,
+    ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
         let mut retry_state = RetryState {
             core: self,

@@ -141,7 +141,7 @@ pub(crate) struct Global {
     /// File that contains the ACL token, or "-" to read standard input [default: HOLDFAST_TOKEN, or the profile's]
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Time limit for one call
+    /// Time limit for an answer from any of the servers
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = time::parse_duration)]
     pub timeout: Duration,
     /// Print the result as JSON

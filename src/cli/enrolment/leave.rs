@@ -35,7 +35,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &LeaveAr
     }
     let (mut servers, mut left, mut text) = (Vec::new(), Vec::new(), String::new());
     for (machine, held) in &parts {
-        end_enrolment(machine, held, args.yes, &mut servers)?;
+        end_enrolment(context, machine, held, args.yes, &mut servers)?;
         machine.retire()?;
         let (role, name) = (&held.record.role, &held.record.name);
         text += &format!("The {role} {} has left its cluster\n", output::clean(name));
@@ -46,12 +46,18 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &LeaveAr
 }
 
 /// Removes a server from the members, and revokes an enrolment. `servers` are the members that are known so far.
-fn end_enrolment(machine: &Machine, held: &Credentials, yes: bool, servers: &mut Vec<String>) -> Result<(), Failure> {
+fn end_enrolment(
+    context: &Context,
+    machine: &Machine,
+    held: &Credentials,
+    yes: bool,
+    servers: &mut Vec<String>,
+) -> Result<(), Failure> {
     let own = machine.advertised().filter(|_| machine.is_server);
     let known: Vec<_> = own.iter().chain(&held.record.servers).chain(machine.configured_servers()).cloned().collect();
     let mut step = |request: &LeaveRequest| {
         let client = EnrolmentClient::trusting(held, if servers.is_empty() { &known } else { servers })?;
-        let reply = client.leave(held, request.clone())?;
+        let reply = client.within(context.settings.timeout).leave(held, request.clone())?;
         *servers = reply.servers.iter().filter(|address| own.as_ref() != Some(*address)).cloned().collect();
         Ok(reply)
     };

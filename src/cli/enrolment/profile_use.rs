@@ -156,6 +156,7 @@ pub(in crate::cli) fn why_closed(context: &Context, failure: &Failure) -> Option
     // Only such a server begins the handshake of an enrolment. No CA has this fingerprint, so no request follows.
     let servers: Vec<String> = context.settings.addresses().into_iter().map(str::to_owned).collect();
     let client = EnrolmentClient::new(Anchor::Pinned([0; 32]), crate::cli::region::DEFAULT, &servers).ok()?;
+    let client = client.within(context.settings.timeout);
     let mut nobody = Credentials { key: new_key().ok()?, ..Credentials::default() };
     client
         .renew(&mut nobody, RenewRequest::default())

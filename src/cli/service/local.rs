@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -80,13 +80,21 @@ pub(in crate::cli) fn run(
 
 /// Whether the usual way, with the machine profile or without a token, shows the service `name`, or all if it is empty.
 fn is_permitted(mut context: Context, global: &Global, namespace: &str, name: &str) -> Result<bool, Failure> {
+    let began = Instant::now();
     let is_connected = match profile_use::apply_or_machine(global, &mut context) {
         Ok(true) => true,
-        Ok(false) => region::use_servers(global, &mut context) == Ok(None),
+        Ok(false) => match region::use_servers(global, &mut context) {
+            // The command would only repeat the wait.
+            Err(failure @ Failure::Call(_)) => return Err(failure),
+            result => result == Ok(None),
+        },
         // The machine has a server too, which takes no caller without a profile.
         Err(Failure::Usage(_)) => false,
         Err(failure) => return Err(failure),
     };
+    if is_connected {
+        crate::cli::check_time_left(global, began)?;
+    }
     let query = QueryOptions { per_page: 1, ..query(&context, namespace) };
     let request = ServiceInstancesRequest { service_name: name.to_owned(), node_id: String::new(), query };
     Ok(is_connected

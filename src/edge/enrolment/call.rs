@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use rcgen::PublicKeyData;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::{CertificateError, ClientConfig, ClientConnection, Error, RootCertStore};
+use rustls::{CertificateError, ClientConfig, ClientConnection, Error, RootCertStore, StreamOwned};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::time::format_rfc3339;
-use crate::client::connect_to_first;
+use crate::client::{TimedSocket, connect_to_first};
 use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
@@ -37,6 +37,8 @@ use super::store::Credentials;
 const CONNECT_WAIT: Duration = Duration::from_secs(3);
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
 const REPLY_WAIT: Duration = Duration::from_secs(15);
+/// Time limit for all servers together, if the caller gives none.
+const ALL_WAITS: Duration = Duration::from_secs(900);
 /// Maximum number of addresses of one name that are tried, and of servers that are asked.
 const ADDRESSES_MAX: usize = 16;
 const REPLY_BYTES_MAX: usize = 256 * 1024;
@@ -122,6 +124,17 @@ pub(crate) struct EnrolmentClient {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
     servers: Vec<String>,
+    /// The time limit of one request to all servers together.
+    limit: Option<Duration>,
+}
+
+/// One server's turn at a request.
+#[derive(Clone, Copy)]
+struct Turn<'a> {
+    address: &'a str,
+    /// Time by which the server must have shaken hands, so that a silent one leaves time for the others.
+    reached_by: Instant,
+    deadline: Instant,
 }
 
 impl EnrolmentClient {
@@ -135,7 +148,12 @@ impl EnrolmentClient {
 
     fn of((config, name): (ClientBuilder, ServerName<'static>), servers: &[String]) -> EnrolmentClient {
         let servers = servers.iter().take(ADDRESSES_MAX).cloned().collect();
-        EnrolmentClient { config: Arc::new(config.with_no_client_auth()), name, servers }
+        EnrolmentClient { config: Arc::new(config.with_no_client_auth()), name, servers, limit: None }
+    }
+
+    /// Limits the time of each request, for all servers together.
+    pub(crate) fn within(self, limit: Duration) -> EnrolmentClient {
+        EnrolmentClient { limit: Some(limit), ..self }
     }
 
     /// Creates a client that trusts the CAs of an enrolment.
@@ -178,7 +196,7 @@ impl EnrolmentClient {
         (request.signing_request, request.name) = (Bytes(signing_request(&new.key)?), new.record.name.clone());
         request.time = crate::edge::sys::clock::wall().unix_seconds();
         request.write.region.clone_from(&new.record.region);
-        self.ask_each(|address| self.call(address, methods::HoldfastEnrol, &request).map_err(|(error, _)| error))
+        self.ask_each(|turn| self.call(turn, methods::HoldfastEnrol, &request).map_err(|(error, _)| error))
     }
 
     /// Gets a new certificate for `held`. Returns whether the leader has issued it.
@@ -202,11 +220,14 @@ impl EnrolmentClient {
         (request.id, request.query.region) = (held.id()?, held.record.region.clone());
         let mut stale = request.clone();
         stale.query.allow_stale = true;
-        self.ask_each(|address| {
-            let issued: IssuedCertificate = match self.call(address, methods::EnrolmentRenew, &request) {
+        self.ask_each(|turn| {
+            // A server without a leader holds the request, and time must remain to ask for its own answer.
+            let for_leader = Turn { deadline: turn.deadline - time_until(turn.deadline) / 4, ..turn };
+            let issued: IssuedCertificate = match self.call(for_leader, methods::EnrolmentRenew, &request) {
                 // Only the leader can tell for certain that a key is not enrolled.
                 Err((_, ErrorKind::NoLeader)) => {
-                    self.call(address, methods::EnrolmentRenew, &stale).map_err(|(error, _)| RenewalError {
+                    let turn = Turn { reached_by: turn.deadline, ..turn };
+                    self.call(turn, methods::EnrolmentRenew, &stale).map_err(|(error, _)| RenewalError {
                         kind: error.kind.min(Kind::Failed),
                         text: format!("the cluster has no leader, and {}", error.text),
                     })?
@@ -225,14 +246,16 @@ impl EnrolmentClient {
     pub(crate) fn leave(&self, held: &Credentials, mut request: LeaveRequest) -> Result<LeaveResponse, RenewalError> {
         request.proof = Bytes(sponsorship(&held.key, methods::EnrolmentLeave::NAME)?);
         request.write.region.clone_from(&held.record.region);
-        self.ask_each(|address| self.call(address, methods::EnrolmentLeave, &request).map_err(|(error, _)| error))
+        self.ask_each(|turn| self.call(turn, methods::EnrolmentLeave, &request).map_err(|(error, _)| error))
     }
 
     /// Asks one server after the other, until one succeeds or refuses for good.
-    fn ask_each<T>(&self, mut ask: impl FnMut(&str) -> Result<T, RenewalError>) -> Result<T, RenewalError> {
+    fn ask_each<T>(&self, mut ask: impl FnMut(Turn<'_>) -> Result<T, RenewalError>) -> Result<T, RenewalError> {
         let (mut kind, mut texts) = (Kind::Unreachable, Vec::new());
-        for address in &self.servers {
-            match ask(address) {
+        let deadline = Instant::now() + self.limit.unwrap_or(ALL_WAITS);
+        for (nth, address) in self.servers.iter().enumerate() {
+            let others = u32::try_from(self.servers.len() - nth).unwrap_or(u32::MAX);
+            match ask(Turn { address, reached_by: Instant::now() + time_until(deadline) / others, deadline }) {
                 Err(error) if error.kind < Kind::TooEarly => {
                     kind = kind.max(error.kind);
                     texts.push(format!("{address}: {}", error.text));
@@ -247,13 +270,24 @@ impl EnrolmentClient {
     }
 
     /// Makes one call. An error comes with the kind that the server has given it.
-    fn call<M: Unary>(&self, address: &str, _: M, request: &M::Request) -> Result<M::Reply, (RenewalError, ErrorKind)> {
+    fn call<M: Unary>(
+        &self,
+        turn: Turn<'_>,
+        _: M,
+        request: &M::Request,
+    ) -> Result<M::Reply, (RenewalError, ErrorKind)> {
         let message = owned(|e| {
             e.raw(&[FirstByte::Rpc.byte()]);
             rpc::encode_request_head(e, 1, M::NAME);
             request.encode(e);
         });
-        let reply = self.exchange(address, &message).map_err(|error| (transport_error(&error), ErrorKind::Other))?;
+        let mut stream = self.connect(turn).map_err(|error| (transport_error(&error), ErrorKind::Other))?;
+        stream.sock.set_fixed_deadline(turn.deadline.min(Instant::now() + REPLY_WAIT));
+        let reply = exchange(&mut stream, &message).map_err(|error| {
+            // A server that has shaken hands and has not answered by the caller's limit is waiting for a leader.
+            let is_held = self.limit.is_some() && matches!(error.kind(), IoKind::TimedOut | IoKind::WouldBlock);
+            (transport_error(&error), if is_held { ErrorKind::NoLeader } else { ErrorKind::Other })
+        })?;
         let malformed = |_| (RenewalError::from("the reply is malformed".to_owned()), ErrorKind::Other);
         let mut d = Decoder::new(&reply).within_own_size();
         let head = d.raw().and_then(rpc::decode_reply_head).map_err(malformed)?;
@@ -273,32 +307,40 @@ impl EnrolmentClient {
         Err((RenewalError { kind, text: text.to_owned() }, of_server))
     }
 
-    /// Sends a message over a new connection, and returns the two values of the reply.
-    fn exchange(&self, address: &str, message: &[u8]) -> io::Result<Vec<u8>> {
-        let addresses = address.to_socket_addrs()?.take(ADDRESSES_MAX);
-        let mut socket = connect_to_first(addresses, || Instant::now() + CONNECT_WAIT)?;
-        socket.set_fixed_deadline(Instant::now() + HANDSHAKE_WAIT);
+    /// Connects to a server, which must prove that it is one.
+    fn connect(&self, turn: Turn<'_>) -> io::Result<StreamOwned<ClientConnection, TimedSocket>> {
+        let within = |wait| turn.reached_by.min(Instant::now() + wait);
+        let addresses = turn.address.to_socket_addrs()?.take(ADDRESSES_MAX);
+        let mut socket = connect_to_first(addresses, || within(CONNECT_WAIT))?;
+        socket.set_fixed_deadline(within(HANDSHAKE_WAIT));
         socket.write_all(&[ENROLMENT])?;
         let mut tls = ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket)?;
         }
-        socket.set_fixed_deadline(Instant::now() + REPLY_WAIT);
-        let mut stream = rustls::Stream::new(&mut tls, &mut socket);
-        stream.write_all(message).and_then(|()| stream.flush())?;
-        let (mut reply, mut piece) = (Vec::new(), [0; 16 * 1024]);
-        while reply.len() < REPLY_BYTES_MAX {
-            match stream.read(&mut piece)? {
-                0 => return Err(IoKind::UnexpectedEof.into()),
-                count => reply.extend(&piece[..count]),
-            }
-            let mut d = Decoder::new(&reply);
-            if d.raw().is_ok() && d.raw().is_ok() {
-                break;
-            }
-        }
-        Ok(reply)
+        Ok(StreamOwned::new(tls, socket))
     }
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+/// Sends a message, and returns the two values of the reply.
+fn exchange(stream: &mut (impl Read + Write), message: &[u8]) -> io::Result<Vec<u8>> {
+    stream.write_all(message).and_then(|()| stream.flush())?;
+    let (mut reply, mut piece) = (Vec::new(), [0; 16 * 1024]);
+    while reply.len() < REPLY_BYTES_MAX {
+        match stream.read(&mut piece)? {
+            0 => return Err(IoKind::UnexpectedEof.into()),
+            count => reply.extend(&piece[..count]),
+        }
+        let mut d = Decoder::new(&reply);
+        if d.raw().is_ok() && d.raw().is_ok() {
+            break;
+        }
+    }
+    Ok(reply)
 }
 
 fn transport_error(error: &io::Error) -> RenewalError {

@@ -2,8 +2,11 @@
 //! outlive the servers or the profile.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -46,6 +49,41 @@ fn assert_hidden(secret: &str, ran: &Ran, line: &[&str]) {
     for piece in secret.to_lowercase().as_bytes().windows(20).filter(is_random) {
         assert!(!printed.contains(str::from_utf8(piece).unwrap()), "{line:?}: {ran:?}");
     }
+}
+
+#[test]
+fn the_time_limit_covers_all_servers_and_the_renewal() {
+    let (fleet, hf1) = Fleet::init(&[]);
+    fleet.ok(&["var", "put", "a", "k=v"]);
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let silent = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+    let file = create(&fleet, hf1.dir(), "job", &[]);
+    let write_servers = |servers: Value| {
+        let mut fields = stored(&file);
+        (fields["servers"], fields["advertised"]) = (servers.clone(), servers);
+        fs::write(&file, fields.to_string()).unwrap();
+    };
+    let timed = |timeout: &str, line: &str| {
+        let (mut command, began) = (with(&fleet, &file, &["--timeout", timeout]), Instant::now());
+        command.args(line.split(' '));
+        (run(command), began.elapsed())
+    };
+
+    write_servers(json!(silent));
+    thread::scope(|scope| {
+        for line in
+            ["var get a", "var put a k=w", "var lock a -- true", "status", "service list", "events", "profile renew"]
+        {
+            scope.spawn(move || {
+                let (ran, took) = timed("2s", line);
+                assert!(took < Duration::from_secs(5), "{line} took {took:?}");
+                assert_eq!(ran.status, Some(3), "{line}: {ran:?}");
+            });
+        }
+    });
+
+    write_servers(json!([silent[0], silent[1], hf1.rpc]));
+    assert_eq!(timed("4s", "var get --item k a").0.ok().trim(), "v");
 }
 
 #[test]

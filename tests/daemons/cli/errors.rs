@@ -128,6 +128,17 @@ fn without_a_leader_every_command_ends_alike_and_names_the_awaited_server() {
 }
 
 #[test]
+fn a_silent_server_does_not_use_up_the_time_limit() {
+    let (daemon, silent) = (Daemon::start("").with_keys(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let silent = silent.local_addr().unwrap();
+    for line in ["var put a k=v", "--region global var get a"] {
+        daemon.holdfast(&words(&format!("--address {silent},{} --timeout 5s {line}", daemon.rpc))).ok();
+        let output = daemon.holdfast(&words(&format!("--address {silent},{silent} --timeout 200ms {line}"))).failed(3);
+        assert!(output.contains("no answer in time"), "{output}");
+    }
+}
+
+#[test]
 fn a_key_that_ends_with_a_star_selects_a_prefix() {
     let daemon = Daemon::start("").with_keys();
     for path in ["apple", "app/db", "other", "app/last"] {

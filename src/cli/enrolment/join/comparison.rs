@@ -113,7 +113,7 @@ impl Join<'_> {
         let (join_token, founder) = self.token.as_ref().map(|it| (it.id(), it.founder.clone())).unwrap_or_default();
         let hosts = server_hosts(self.plan.advertised.each_ref(), &self.plan.name);
         let request = RenewRequest { join_token, founder, hosts, ..RenewRequest::default() };
-        let issued = EnrolmentClient::trusting(&held, &servers)?.fetch(&mut held, request)?;
+        let issued = EnrolmentClient::trusting(&held, &servers)?.within(self.timeout).fetch(&mut held, request)?;
         Ok((held, issued))
     }
 

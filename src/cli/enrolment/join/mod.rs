@@ -47,6 +47,8 @@ struct Join<'a> {
     token: Option<JoinToken>,
     machine: Machine,
     plan: Plan,
+    /// The time limit of a request to the cluster's servers.
+    timeout: Duration,
 }
 
 /// Runs `join`.
@@ -89,7 +91,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
 
     let has_new_tokens = inherited.as_ref().map_or(Ok(false), |it| it.prepare(&machine))?;
 
-    let mut join = Join { args, token, machine, plan };
+    let mut join = Join { args, token, machine, plan, timeout: context.settings.timeout };
     join.remove_copied_profile()?;
     let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
     let is_repair = current.is_some();

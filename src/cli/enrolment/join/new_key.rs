@@ -6,6 +6,7 @@
 //! CAs in the agent's files.
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -60,8 +61,9 @@ impl Pending {
 }
 
 /// Returns the client for requests with a join token's secret. It trusts only the token's CA.
-fn pinned(token: &JoinToken, servers: &[String]) -> Result<EnrolmentClient, Failure> {
-    EnrolmentClient::new(Anchor::Pinned(token.authority), &token.region, servers).map_err(Failure::Usage)
+fn pinned(timeout: Duration, token: &JoinToken, servers: &[String]) -> Result<EnrolmentClient, Failure> {
+    let client = EnrolmentClient::new(Anchor::Pinned(token.authority), &token.region, servers);
+    Ok(client.map_err(Failure::Usage)?.within(timeout))
 }
 
 impl Join<'_> {
@@ -104,7 +106,7 @@ impl Join<'_> {
             sponsorship: Bytes(proof.unwrap_or_default()),
             ..EnrolRequest::default()
         };
-        let client = pinned(token, &servers)?;
+        let client = pinned(self.timeout, token, &servers)?;
         let result = self.retry(|| {
             let reply = client.enrol_key(&new, request.clone())?;
             for id in reply.replaced {
@@ -147,7 +149,8 @@ impl Join<'_> {
             sponsorship: Bytes(new.id().and_then(|id| sponsorship(&agent.key, &id)).map_err(Failure::Other)?),
             ..EnrolRequest::default()
         };
-        let client = pinned(token, &[&self.args.peer[..], &agent.record.servers, &token.servers].concat())?;
+        let client =
+            pinned(self.timeout, token, &[&self.args.peer[..], &agent.record.servers, &token.servers].concat())?;
         if let Err(error) = self.retry(|| client.enrol(&mut new, request.clone())) {
             if error.kind == RenewalErrorKind::NotEnrolled {
                 remove(file).map_err(Failure::Other)?;
@@ -161,7 +164,7 @@ impl Join<'_> {
     pub(super) fn request_acl_token(&self, held: &Credentials, token: &JoinToken) -> Result<String, Failure> {
         let (join_secret, token_secret) = (token.secret_text(), self.pending(token)?.token);
         let request = EnrolRequest { join_secret, token_secret, replaces_token: true, ..EnrolRequest::default() };
-        let client = pinned(token, &held.record.servers)?;
+        let client = pinned(self.timeout, token, &held.record.servers)?;
         self.retry(|| client.enrol_key(held, request.clone())).map_err(|error| explained(&error, NEW_TOKEN))?;
         Ok(request.token_secret)
     }

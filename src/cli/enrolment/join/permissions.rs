@@ -93,6 +93,7 @@ impl Join<'_> {
         let (file, servers) = (dir.profile_file(), &agent.record.servers);
         let Ok(Some(Profile { credentials: mut held, token, .. })) = Profile::read(&file) else { return Ok(false) };
         let Ok(client) = held.id().and_then(|_| EnrolmentClient::trusting(&held, servers)) else { return Ok(false) };
+        let client = client.within(self.timeout);
         // The agent's user can write the agent's record, and must not tie the profile to an address of its own.
         let may_be_fixed = (held.record.has_fixed_servers && held.record.servers == *servers)
             || self.token.as_ref().is_some_and(|it| it.has_fixed_servers && it.servers == *servers);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::backoff::Delays;
 use crate::cli::Failure;
+use crate::cli::hedging::Hedged;
 use crate::client::pauses::Pauses;
 use crate::client::{self, Client, Settings, TlsSettings};
 use crate::edge::enrolment::call::EnrolmentClient;
@@ -26,8 +27,7 @@ use super::super::profile::Profile;
 use super::held::Held;
 use super::tls_settings;
 
-/// Time limit for asking all servers for their list, and for asking an address that may have to be dropped.
-const LIST_WAIT: Duration = Duration::from_secs(5);
+/// Time limit for asking an address that may have to be dropped.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 /// The wait of one blocking query for a change of the list.
 const CHANGE_WAIT: Duration = Duration::from_secs(60);
@@ -85,11 +85,11 @@ struct Listing {
 impl Listing {
     /// Whether a server has answered that is not in its own list. One that has been removed may still know the leader,
     /// and its address must not be taken for a tunnel's.
-    fn is_from_former_member(&self) -> bool {
+    fn is_from_former_member(&self, limit: Duration) -> bool {
         let rows = &self.reply.servers;
         let is_other = |own: HealthResponse| own.relay.is_none() && rows.iter().all(|row| row.name != own.name);
         rows.iter().all(|row| row.address != self.client.address())
-            && self.client.invoke(methods::HoldfastHealth, &GenericRequest::default()).is_ok_and(is_other)
+            && self.client.invoke_within(methods::HoldfastHealth, &GenericRequest::default(), limit).is_ok_and(is_other)
     }
 }
 
@@ -99,6 +99,10 @@ fn members(reply: &ServersResponse) -> Option<Vec<String>> {
     members.sort();
     members.dedup();
     (!reply.leader.is_empty() && !members.is_empty()).then_some(members)
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -117,6 +121,11 @@ impl ProfileInUse {
         let mut held = lock(&self.0.held);
         held.follow_file();
         held
+    }
+
+    /// Returns the deadline of work that begins now. It covers all servers and a renewal together.
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.0.settings.timeout
     }
 
     fn save(&self) {
@@ -179,14 +188,15 @@ impl ProfileInUse {
     pub(in crate::cli::enrolment) fn renew_and_store(&self) -> Result<Profile, Failure> {
         let before = self.held().clone();
         before.own_file().ok_or_else(|| before.source.fault("only the owner of a profile's file can renew it"))?;
-        self.renew().map_err(|error| {
+        let deadline = self.deadline();
+        self.renew(time_until(deadline)).map_err(|error| {
             self.revocation().unwrap_or_else(|| match explained(&error, before.remedy()) {
                 Failure::Lost(text) => Failure::Lost(format!("{text}; the addresses are from {}", self.origin())),
                 failure => Failure::Lost(failure.to_string()),
             })
         })?;
-        let listing = self.list().map_err(|error| Failure::Lost(error.to_string()))?;
-        self.take(&listing);
+        let listing = self.list(deadline).map_err(|error| Failure::Lost(error.to_string()))?;
+        self.take(&listing, deadline);
         members(&listing.reply).ok_or_else(|| Failure::Lost("the cluster has no leader; try again".to_owned()))?;
         let stored = before.source.read()?.filter(|stored| *stored == self.held().profile);
         stored.ok_or_else(|| {
@@ -195,39 +205,43 @@ impl ProfileInUse {
     }
 
     fn list_and_renew(&self) -> Result<Option<Listing>, Failure> {
-        let listing = match self.list() {
+        let deadline = self.deadline();
+        let listing = match self.list(deadline) {
             Ok(listing) => Some(listing),
             Err(client::Error::Deadline { .. }) => None,
             // The servers may have refused the certificate.
-            Err(_) => match self.renew() {
-                Ok(()) => self.list().ok(),
+            Err(_) => match self.renew(time_until(deadline)) {
+                Ok(()) => self.list(deadline).ok(),
                 Err(error) if [RenewalErrorKind::Unreachable, RenewalErrorKind::Failed].contains(&error.kind) => None,
                 Err(error) => return Err(self.revocation().unwrap_or_else(|| explained(&error, self.held().remedy()))),
             },
         };
-        listing.iter().for_each(|listing| self.take(listing));
+        listing.iter().for_each(|listing| self.take(listing, deadline));
         Ok(listing)
     }
 
-    /// Asks one address after the other, until a server knows the leader. Otherwise returns the first reply.
-    fn list(&self) -> Result<Listing, client::Error> {
+    /// Asks the addresses until a server knows the leader. Otherwise returns the first reply.
+    fn list(&self, deadline: Instant) -> Result<Listing, client::Error> {
         let held = self.held().clone();
-        let (candidates, deadline) = (held.candidates(), Instant::now() + self.0.settings.timeout.min(LIST_WAIT));
+        let (candidates, limit, shared, own) = (held.candidates(), time_until(deadline), self.clone(), held.clone());
+        let ask = move |address: &str, limit| (address.to_owned(), shared.ask(&own, address, limit));
+        let mut results = Hedged::new(candidates.clone(), limit, ask);
         let (mut best, mut refusing) = (Err(client::Error::Deadline { sent: false }), Vec::new());
-        for (nth, address) in candidates.iter().enumerate() {
-            let others = u32::try_from(candidates.len() - nth).unwrap_or(u32::MAX);
-            match self.ask(&held, address, deadline.saturating_duration_since(Instant::now()) / others) {
+        while let Some((address, result)) = results.next() {
+            match result {
                 Ok(listing) if members(&listing.reply).is_some() => {
                     best = Ok(listing);
                     break;
                 }
                 Ok(listing) => best = best.or(Ok(listing)),
-                Err(client::Error::Deadline { .. }) => {}
+                Err(client::Error::Deadline { .. }) => continue,
                 Err(error) => {
-                    refusing.extend(error.answer().map(|_| address.clone()));
+                    refusing.extend(error.answer().map(|_| address));
                     best = best.or(Err(error));
                 }
             }
+            // Silent servers must leave time for a renewal, and for the command's call to the server that has answered.
+            results.end_by(deadline - limit / 3 * 2);
         }
         let mut now = self.held();
         if now.replacements == held.replacements {
@@ -248,18 +262,20 @@ impl ProfileInUse {
     }
 
     /// Takes up a server's reply, renews the certificate if it is due or of an old CA, and stores the profile.
-    fn take(&self, listing: &Listing) {
+    /// The command can do without each of these steps, so none takes more than half of the time that is left.
+    fn take(&self, listing: &Listing, deadline: Instant) {
+        let probe_limit = || (time_until(deadline) / 4).min(PROBE_WAIT);
         let (before, members) = (self.held().clone(), members(&listing.reply));
         let mut answering = Vec::new();
-        if members.is_none() || !listing.is_from_former_member() {
+        if members.is_none() || !listing.is_from_former_member(probe_limit()) {
             answering.push(listing.client.address().to_owned());
         }
         // The result is stored, so that each address is probed only once.
         if let Some(members) = members.as_ref().filter(|_| before.own_file().is_some()) {
             let agrees = |address: &String| {
-                let other = self.ask(&before, address, self.0.settings.timeout.min(PROBE_WAIT));
+                let other = self.ask(&before, address, probe_limit());
                 other.is_ok_and(|other| {
-                    self::members(&other.reply).as_ref() == Some(members) && !other.is_from_former_member()
+                    self::members(&other.reply).as_ref() == Some(members) && !other.is_from_former_member(probe_limit())
                 })
             };
             let unknown = before.profile.of_unknown_origin(members).into_iter();
@@ -277,18 +293,18 @@ impl ProfileInUse {
         }
         let needs_renewal = held.is_due() || listing.reply.generation > held.profile.credentials.record.generation;
         drop(held);
-        if !needs_renewal || self.renew().is_err() {
+        if !needs_renewal || self.renew(time_until(deadline) / 2).is_err() {
             self.save();
         }
     }
 
     /// Gets a new certificate and stores the profile, or records that the profile is revoked.
-    fn renew(&self) -> Result<(), RenewalError> {
+    fn renew(&self, limit: Duration) -> Result<(), RenewalError> {
         lock(&self.0.times).tried_at = Instant::now();
         let before = self.held().clone();
         let (mut credentials, servers) = (before.profile.credentials.clone(), before.candidates());
-        let result =
-            EnrolmentClient::trusting(&credentials, &servers)?.renew(&mut credentials, RenewRequest::default());
+        let client = EnrolmentClient::trusting(&credentials, &servers)?.within(limit);
+        let result = client.renew(&mut credentials, RenewRequest::default());
         let mut held = self.held();
         if let Err(error) = result {
             held.is_revoked |= error.kind == RenewalErrorKind::NotEnrolled && held.replacements == before.replacements;
@@ -313,11 +329,13 @@ impl ProfileInUse {
         drop(times);
         if held.profile.credentials.validity().ends <= clock::wall().unix_seconds() + 1 {
             // The connection reports the failure.
-            let _ = self.renew();
+            let _ = self.renew(self.0.settings.timeout / 2);
             lock(&self.0.times).tried_at = Instant::now();
         } else {
             let shared = self.clone();
-            let _ = thread::Builder::new().name("renewal".to_owned()).spawn(move || shared.renew());
+            let _ = thread::Builder::new()
+                .name("renewal".to_owned())
+                .spawn(move || shared.renew(shared.0.settings.timeout));
         }
         self.held().tls.clone()
     }
@@ -359,10 +377,10 @@ impl ProfileInUse {
             let query = QueryOptions { max_query_time, ..QueryOptions::default() };
             let request = ServersRequest { known: listing.reply.mark, query, ..Default::default() };
             // Servers add up to a sixteenth to the wait.
-            let limit = CHANGE_WAIT + CHANGE_WAIT / 16 + LIST_WAIT;
+            let limit = CHANGE_WAIT + CHANGE_WAIT / 16 + self.0.settings.timeout;
             let Ok(reply) = listing.client.invoke_within(methods::HoldfastServers, &request, limit) else { break };
             listing.reply = reply;
-            self.take(&listing);
+            self.take(&listing, self.deadline());
         }
         knew_leader
     }

@@ -198,7 +198,8 @@ impl Http {
 
     pub(super) fn wants_read(&self) -> bool {
         match self.stage {
-            Stage::InHand | Stage::Announced(_) | Stage::Sending(_) => self.input.len() < MAX_PIPELINED_BYTES,
+            Stage::Announced(_) => false,
+            Stage::InHand | Stage::Sending(_) => self.input.len() < MAX_PIPELINED_BYTES,
             Stage::Upload(_) => self.unused_bytes + self.input.len() < UPLOAD_WINDOW_BYTES,
             Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Skipping(..) | Stage::Over => true,
         }
@@ -211,6 +212,11 @@ impl Http {
             _ => 0,
         };
         self.input.len() + self.unused_bytes + body
+    }
+
+    /// Whether no request is being served or answered, so that a status can say that nothing was carried out.
+    pub(super) fn is_before_request(&self) -> bool {
+        matches!(self.stage, Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Announced(_))
     }
 
     /// Whether the owner has received a request that it has not answered.

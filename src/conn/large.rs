@@ -143,6 +143,18 @@ impl Turns {
     }
 }
 
+impl Stream {
+    /// Returns the demand of this stream's request, if that waits for a grant.
+    pub(super) fn paused_request(&self, stream: StreamId) -> Option<Demand> {
+        let since = self.input().filter(|_| matches!(self, Stream::Rpc(_)))?.paused_at()?;
+        Some(Demand { stream, bytes: 0, since })
+    }
+
+    pub(super) fn is_unfinished_request(&self) -> bool {
+        matches!(self, Stream::Rpc(rpc) if rpc.is_partial())
+    }
+}
+
 impl Conn {
     /// Makes large messages wait for grants, and lets another server's answers have `answer_bytes`.
     pub(crate) fn budgeted(mut self, answer_bytes: usize) -> Conn {
@@ -188,9 +200,30 @@ impl Conn {
         }
     }
 
-    /// Returns the requests of a yamux session that wait for a grant, for [`Conn::deny`].
+    /// Returns the RPC requests that wait for a grant, for [`Conn::deny`].
     pub(crate) fn paused_requests(&self) -> Vec<Demand> {
-        if let Layer::Streams(streams) = &self.layer { streams.paused_requests() } else { Vec::new() }
+        match &self.layer {
+            Layer::Streams(streams) => streams.paused_requests(),
+            Layer::Single(single) => Vec::from_iter(single.stream.paused_request(STREAM)),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Closes the connection. A request that has not arrived in full first gets `http_reply` or `rpc_error`, and so
+    /// does the next one over HTTP.
+    pub(crate) fn close_with_status(&mut self, now: Instant, http_reply: &[u8], rpc_error: &str) {
+        let unfinished = match &self.layer {
+            // The memory of unread replies must be freed at once.
+            _ if !self.outbox.is_empty() => Vec::new(),
+            Layer::Http(http) if http.is_before_request() => return self.turn_away(now, http_reply),
+            Layer::Single(single) => Vec::from_iter(single.stream.is_unfinished_request().then_some(STREAM)),
+            Layer::Streams(streams) => streams.unfinished_requests(),
+            _ => Vec::new(),
+        };
+        for &stream in &unfinished {
+            self.deny(now, Demand { stream, bytes: 0, since: now }, rpc_error);
+        }
+        if unfinished.is_empty() { self.close(now) } else { self.turn_away(now, &[]) }
     }
 
     /// Whether the incomplete messages of a yamux session take three quarters of `max_partial_bytes`.

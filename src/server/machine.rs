@@ -50,6 +50,10 @@ pub trait Machine {
     fn has_deferred(&self) -> bool {
         false
     }
+    /// Whether further connections of clients exceed the cap, so that a driver must read between its accepts.
+    fn is_full(&self) -> bool {
+        false
+    }
     /// Whether a connection leads to another server, so that it must not wait behind those of clients.
     fn is_peer(&self, _conn: ConnId) -> bool {
         false
@@ -104,6 +108,10 @@ impl Machine for Server {
 
     fn has_deferred(&self) -> bool {
         self.conns.table.has_deferred() || self.dns.streams.has_deferred()
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_at_cap()
     }
 
     fn is_peer(&self, conn: ConnId) -> bool {

@@ -30,10 +30,11 @@ impl Streams {
     }
 
     pub(in crate::conn) fn paused_requests(&self) -> Vec<Demand> {
-        let requests = self.streams.iter().filter(|(_, stream)| matches!(stream, Stream::Rpc(_)));
-        requests
-            .filter_map(|(id, stream)| Some(Demand { stream: id, bytes: 0, since: stream.input()?.paused_at()? }))
-            .collect()
+        self.streams.iter().filter_map(|(id, stream)| stream.paused_request(id)).collect()
+    }
+
+    pub(in crate::conn) fn unfinished_requests(&self) -> Vec<StreamId> {
+        self.streams.iter().filter(|(_, stream)| stream.is_unfinished_request()).map(|(id, _)| id).collect()
     }
 
     pub(in crate::conn) fn ungranted_bytes(&self) -> usize {

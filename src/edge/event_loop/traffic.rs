@@ -21,6 +21,9 @@ use crate::edge::net::socket::{ReadStep, WriteStep};
 
 /// Connections accepted by each listener in a turn.
 const ACCEPTS_PER_TURN: usize = 256;
+/// The same for each pass of reads at the cap on connections, where a new one displaces another. That one must have been
+/// read by then, or its request would get no status.
+const ACCEPTS_WHEN_FULL: usize = 4;
 /// Bytes written to each connection in a turn.
 const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;
 /// Bytes that a closed connection may still have to write; the rest is dropped with it.
@@ -33,10 +36,17 @@ const WRITE_AT_ONCE_BYTES: usize = 8 * 1024;
 
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
+        if !self.connections.to_read.has_completed_pass() && self.machine.is_full() {
+            return;
+        }
         for number in 0..self.acceptors.len() {
             if self.connections.handshakes.has_space(number) {
                 let mut slice = Slice::default();
-                self.accept_on(number, |this| this.has_time(&mut slice));
+                let mut when_full = 0;
+                self.accept_on(number, |this| {
+                    when_full += usize::from(this.machine.is_full());
+                    when_full < ACCEPTS_WHEN_FULL && this.has_time(&mut slice)
+                });
             }
         }
     }
@@ -104,6 +114,10 @@ impl<M: Machine> EventLoop<M> {
         while self.connections.len() >= self.caps.sockets {
             let lingering = |timer| if let Timer::Linger(conn) = timer { Some(conn) } else { None };
             let Some(conn) = self.timers.keys().find_map(lingering) else { return false };
+            // A refusal that waits for its request is sent now.
+            if self.connections.get_mut(conn).is_some_and(|socket| mem::take(&mut socket.awaits_first_bytes)) {
+                self.continue_lingering(conn);
+            }
             self.forget(conn);
         }
         true

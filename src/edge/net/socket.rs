@@ -23,6 +23,10 @@ const REFUSAL_BYTES_MAX: usize = 4096;
 /// Maximum number of bytes read and discarded during a lingering close. A peer that sends more is cut off.
 const LINGER_DRAIN_BYTES_MAX: usize = 1024 * 1024;
 
+/// Maximum size of the first read of a client's bytes, which has room for a whole TLS record. A request that must wait for
+/// memory holds only this much meanwhile, and the rest stays with the kernel.
+const FIRST_READ_BYTES: usize = 20 * 1024;
+
 /// The result of one read.
 #[derive(Debug)]
 pub(in crate::edge) enum ReadStep {
@@ -73,6 +77,8 @@ pub(in crate::edge) struct Socket {
     /// Whether an event reported that the peer closed its half. A short read then does not mean that the socket is
     /// drained.
     pub(super) peer_ended: bool,
+    /// Whether the last read has filled its buffer.
+    has_backlog: bool,
     /// Whether the server wants input from this connection.
     pub(in crate::edge) reading: bool,
     /// Whether the end of the stream was read.
@@ -101,6 +107,7 @@ impl Socket {
             readable: false,
             writable: true,
             peer_ended: false,
+            has_backlog: false,
             reading: true,
             eof: false,
             awaits_first_bytes: false,
@@ -115,6 +122,9 @@ impl Socket {
 
     /// Reads once.
     pub(in crate::edge) fn read(&mut self, buffer: &mut [u8]) -> ReadStep {
+        let len = if self.has_backlog || self.is_peer { buffer.len() } else { buffer.len().min(FIRST_READ_BYTES) };
+        let buffer = &mut buffer[..len];
+        self.has_backlog = false;
         loop {
             return match self.stream.read(buffer) {
                 Ok(0) => {
@@ -123,7 +133,7 @@ impl Socket {
                     ReadStep::Eof
                 }
                 Ok(count) => {
-                    self.awaits_first_bytes = false;
+                    (self.awaits_first_bytes, self.has_backlog) = (false, count == buffer.len());
                     // A short read emptied the socket, and the next byte brings a new event (epoll(7), question 9);
                     // it saves the read that would only say so.
                     if count < buffer.len() && !self.peer_ended {
@@ -203,8 +213,8 @@ impl Socket {
         // may show only in a write.
         self.writable |= now >= lingering.deadline;
         let over = self.write_tail(now, &mut lingering).is_err()
+            || self.drain(now, &mut lingering, buffer).is_err()
             || now >= lingering.deadline
-            || self.drain(&mut lingering, buffer).is_err()
             || (lingering.ended && self.eof);
         self.lingering = Some(lingering);
         over
@@ -237,10 +247,14 @@ impl Socket {
 
     /// Discards what the peer still sends. Unread bytes would turn the close into a reset, which could destroy the last
     /// reply at the peer.
-    fn drain(&mut self, lingering: &mut LingeringClose, buffer: &mut [u8]) -> io::Result<()> {
+    fn drain(&mut self, now: Instant, lingering: &mut LingeringClose, buffer: &mut [u8]) -> io::Result<()> {
         while self.readable && !self.eof {
             match self.read(buffer) {
-                ReadStep::Bytes(count) if count < lingering.drain_left => lingering.drain_left -= count,
+                ReadStep::Bytes(count) if count < lingering.drain_left => {
+                    lingering.drain_left -= count;
+                    // Many clients read a refusal only once they have sent their whole request.
+                    lingering.deadline = extended(lingering.deadline, now, count, LINGER_DRAIN_MAX);
+                }
                 ReadStep::Bytes(_) => return Err(ErrorKind::FileTooLarge.into()),
                 ReadStep::Blocked | ReadStep::Eof => return Ok(()),
                 ReadStep::Failed(error) => return Err(error),

@@ -93,11 +93,17 @@ impl Budget {
         claim
     }
 
-    pub(in crate::server) fn note_cut_off(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, part: Part) {
-        if let Some(caller) = cx.conns.caller_of(conn) {
-            let (_, text) = self.refuse_memory(cx, part, caller.peer.ip(), 0);
-            self.attribute_refusal(cx, conn, &text);
-        }
+    /// Counts and logs the end of a transfer whose memory others need. Returns the status and text of the refusal.
+    pub(in crate::server) fn note_cut_off(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        conn: ConnId,
+        part: Part,
+    ) -> Option<(u16, String)> {
+        let caller = cx.conns.caller_of(conn)?;
+        let (status, text) = self.refuse_memory(cx, part, caller.peer.ip(), 0);
+        self.attribute_refusal(cx, conn, &text);
+        Some((status, text))
     }
 
     /// Claims the memory of a request that has arrived. A large one takes the place of the grants that it has returned.

@@ -12,7 +12,9 @@ use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::Conn;
+use crate::wire::class::with_status;
 
+use super::http_cache::bare_reply;
 use super::{ConnInfo, ConnOrigin, Connections};
 
 /// The least cap that memory sets.
@@ -89,7 +91,7 @@ fn is_idle(conn: &Conn, info: &ConnInfo) -> bool {
 }
 
 impl Connections {
-    /// Marks a new connection as provisional. If `count` exceeds the cap, closes the oldest such connection that is not
+    /// Marks a new connection as provisional. If `count` exceeds the cap, refuses the oldest such connection that is not
     /// among the `links` of other servers.
     pub(in crate::server) fn add_provisional(&mut self, now: Instant, id: ConnId, count: usize, links: &[ConnId]) {
         let Some(info) = self.info_mut(id) else { return };
@@ -99,10 +101,22 @@ impl Connections {
             let oldest = self.capacity.provisional[0];
             self.end_provisional(oldest);
             if !links.contains(&oldest) {
-                self.with(now, oldest, |now, c| c.close(now));
-                return;
+                let text = self.capacity.refusal();
+                return self.refuse(now, oldest, 503, &text);
             }
         }
+    }
+
+    /// Closes a connection for lack of room, and answers the requests that it has not delivered in full.
+    pub(in crate::server) fn refuse(&mut self, now: Instant, id: ConnId, status: u16, text: &str) {
+        let reply = bare_reply(self.status_at(id, status), text);
+        self.with(now, id, |now, c| c.close_with_status(now, &reply, &with_status(status, text)));
+    }
+
+    /// Returns the HTTP status of a refusal on a connection. Consul's clients try again only after a 500.
+    pub(in crate::server) fn status_at(&self, id: ConnId, status: u16) -> u16 {
+        let is_consul = |info: &ConnInfo| matches!(info.via, ConnOrigin::Accepted(it) if it.is_consul());
+        if self.table.own(id).is_some_and(is_consul) { 500 } else { status }
     }
 
     pub(in crate::server) fn is_provisional(&self, id: ConnId) -> bool {

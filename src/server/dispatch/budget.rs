@@ -132,8 +132,15 @@ impl Server {
             self.calls.fail(id, with_status(status, text));
         } else {
             self.budget.attribute_refusal(context!(self, now), conn, text);
-            let is_consul = matches!(self.conns.via(conn), Some(ConnOrigin::Accepted(it)) if it.is_consul());
-            self.stream_context(now).1.send_dated(conn, &text_reply(if is_consul { 500 } else { status }, text));
+            let reply = text_reply(self.conns.status_at(conn, status), text);
+            self.stream_context(now).1.send_dated(conn, &reply);
+        }
+    }
+
+    /// Closes a connection whose memory others need.
+    fn cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
+        if let Some((status, text)) = self.budget.note_cut_off(context!(self, now), conn, part) {
+            self.conns.refuse(now, conn, status, &text);
         }
     }
 
@@ -146,8 +153,13 @@ impl Server {
             for (conn, stream, part) in
                 self.budget.take_slow(|conn, stream| self.conns.table.conn(conn)?.transferred(stream))
             {
-                self.budget.note_cut_off(context!(self, now), conn, part);
-                self.conns.with(now, conn, |now, c| c.reset(now, stream));
+                // Stream 0 is a whole connection.
+                if stream == StreamId(0) {
+                    self.cut_off(now, conn, part);
+                } else {
+                    self.budget.note_cut_off(context!(self, now), conn, part);
+                    self.conns.with(now, conn, |now, c| c.reset(now, stream));
+                }
                 // The message may have been a node's answer.
                 self.forwarding.outbound.on_lost(now, conn, stream, true);
             }
@@ -172,8 +184,7 @@ impl Server {
             let Some(client) = self.conns.caller_of(largest).map(|caller| caller.peer.ip()) else { continue };
             let paused = self.conns.table.conn(largest).map(|c| c.paused_requests()).unwrap_or_default();
             if paused.is_empty() {
-                self.budget.note_cut_off(context!(self, now), largest, Part::Buffers);
-                self.conns.with(now, largest, |now, c| c.close(now));
+                self.cut_off(now, largest, Part::Buffers);
             }
             for demand in paused {
                 let (status, text) = self.budget.refuse_memory(context!(self, now), Part::Buffers, client, 0);

@@ -28,6 +28,10 @@ impl Server {
         self.conns.table.len() + self.dns.streams.count()
     }
 
+    pub(in crate::server) fn is_at_cap(&self) -> bool {
+        self.connection_count() >= self.conns.capacity.limit_of(Rank::Client)
+    }
+
     /// Returns the number of connections that are not provisional.
     fn regular_count(&self) -> usize {
         self.connection_count() - self.conns.capacity.provisional()
@@ -77,7 +81,7 @@ impl Server {
         let is_probe = match event {
             Event::Call(call) => Row::of(&call.method).probe,
             Event::Http(request) => is_health_check(request) || request.path == "/v1/metrics",
-            Event::HttpHead(_) | Event::Streaming { .. } => false,
+            Event::HttpHead(_) | Event::Demand(_) | Event::Streaming { .. } => false,
             _ => return true,
         };
         let (Some(ConnOrigin::Accepted(listener)), Some(caller)) = (self.conns.via(conn), self.conns.caller_of(conn))
@@ -92,6 +96,7 @@ impl Server {
         }
         if !is_probe {
             let text = self.report_no_room(now, caller.peer);
+            let reply = bare_reply(self.conns.status_at(conn, 503), &text);
             self.conns.with(now, conn, |now, c| match event {
                 Event::Call(call) => {
                     let text = with_status(503, text);
@@ -99,8 +104,12 @@ impl Server {
                     c.reply(now, call.stream, call.seq, &call.method, answer);
                     c.turn_away(now, &[]);
                 }
-                Event::Streaming { .. } => c.close(now),
-                _ => c.turn_away(now, &bare_reply(if listener.is_consul() { 500 } else { 503 }, &text)),
+                Event::Streaming { stream, .. } => {
+                    c.streaming_ack(now, *stream, &with_status(503, text));
+                    c.turn_away(now, &[]);
+                }
+                Event::Demand(_) => c.close_with_status(now, &reply, &with_status(503, text)),
+                _ => c.turn_away(now, &reply),
             });
         }
         is_probe

@@ -59,7 +59,7 @@ impl Server {
     pub(super) fn on_stream_action(&mut self, now: Instant, action: StreamAction) {
         match action {
             StreamAction::Route(key) => self.route_stream(now, key),
-            StreamAction::CutOff(conn) => self.budget.note_cut_off(context!(self, now), conn, Part::Streams),
+            StreamAction::CutOff(conn) => _ = self.budget.note_cut_off(context!(self, now), conn, Part::Streams),
             StreamAction::Compress(key, archive) => self.run_own(Work::Compress(archive), JobPurpose::Download(key)),
             StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
             StreamAction::EndedByServer(request) => self.on_token_refused(now, &request, ErrorKind::Denied),

@@ -1,9 +1,15 @@
 //! Large requests and replies at a server and a relay that have little memory.
 
+use std::net::SocketAddr;
+use std::sync::Barrier;
 use std::{fs, thread};
 
+use rustix::process::Signal;
+
 use crate::rig::consul::{Consul, LISTEN};
-use crate::rig::{Daemon, Peer, Setup, eventually};
+use crate::rig::http::request;
+use crate::rig::rpc::call_bytes;
+use crate::rig::{Daemon, HttpClient, Peer, RpcConn, Setup, eventually, json};
 
 #[test]
 fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
@@ -26,6 +32,66 @@ fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
             });
         }
     });
+}
+
+/// Makes 300 requests at once, whose first bytes the daemon finds in its sockets. Returns what `read` makes of each.
+fn burst<T: Send>(daemon: &Daemon, address: SocketAddr, bytes: &[u8], read: impl Fn(Peer) -> T + Sync) -> Vec<T> {
+    const CALLERS: usize = 300;
+    let (begun, (first, rest)) = (Barrier::new(CALLERS + 1), bytes.split_at(bytes.len().min(64 * 1024)));
+    daemon.signal(Signal::STOP);
+    let call = || {
+        let mut peer = Peer::dial(address);
+        peer.write(first);
+        begun.wait();
+        // A refusal may end the connection first.
+        let _ = peer.try_write(rest);
+        read(peer)
+    };
+    thread::scope(|scope| {
+        let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(call)).collect();
+        begun.wait();
+        daemon.signal(Signal::CONT);
+        callers.into_iter().map(|caller| caller.join().unwrap()).collect()
+    })
+}
+
+/// Sends bursts of large requests to both HTTP ports and to the RPC port. Returns how many of each were refused with
+/// `cause`, after checking that all others were served.
+fn refusals_in_bursts(daemon: &Daemon, cause: &str) -> [usize; 3] {
+    // The padding takes a request's memory, but not the time of a large write.
+    let (padding, consul) = (" ".repeat(400_000), Consul::of(daemon).ready().address);
+    let over_http = |address, path, body: &str, refusals: &[u16]| {
+        let bytes = request("PUT", path, &[], format!("{body}{padding}").as_bytes());
+        let mut responses = burst(daemon, address, &bytes, |peer| HttpClient::over(peer).response());
+        responses.retain(|response| response.status != 200);
+        responses
+            .iter()
+            .for_each(|it| assert!(refusals.contains(&it.status) && it.text().contains(cause), "{}", it.text()));
+        responses.len()
+    };
+    let own = over_http(daemon.http, "/v1/var/a", r#"{"Items":{"k":"v"}}"#, &[429, 503]);
+    let of_consul = over_http(consul, "/v1/kv/a", "", &[500]);
+    let call = [&[1], &*call_bytes(1, "Status.Leader", &json!({ "Region": "global", "Padding": padding }))].concat();
+    let mut errors = burst(daemon, daemon.rpc, &call, |peer| RpcConn::after(peer, 1).reply(0).error);
+    errors.retain(|error| !error.is_empty());
+    errors.iter().for_each(|error| assert!(error.contains(cause), "{error}"));
+    [own, of_consul, errors.len()]
+}
+
+const NO_LIMITS: &str = "limits.rpc_max_conns_per_client = 0\nlimits.http_max_conns_per_client = 0";
+
+#[test]
+fn every_large_request_of_a_burst_is_served_or_gets_a_status() {
+    let setup = Setup::new(&format!("{NO_LIMITS}\nlimits.memory = \"64MiB\"\n{LISTEN}"));
+    let refused = refusals_in_bursts(&setup.filter("info").start().with_keys(), "no memory to spare");
+    assert!(refused.iter().all(|count| (1..300).contains(count)), "{refused:?}");
+}
+
+#[test]
+fn every_large_request_beyond_the_cap_on_connections_gets_a_status() {
+    let setup = Setup::new(&format!("{NO_LIMITS}\n{LISTEN}")).filter("info").after_shell("ulimit -n 256");
+    let refused = refusals_in_bursts(&setup.start().with_keys(), "too many connections");
+    assert!(refused.iter().all(|count| *count < 300), "{refused:?}");
 }
 
 #[test]

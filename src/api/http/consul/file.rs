@@ -77,6 +77,49 @@ pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
     Some(values.filter_map(owner).take(PARTS_MAX).collect())
 }
 
+/// Returns the body that registers each service of a file, without validating it.
+pub(crate) fn service_bodies(text: &str) -> Result<Vec<Json>, String> {
+    let (items, mut bodies) = (hcl::read_consul_file(&text.replace("\r\n", "\n"))?, Vec::new());
+    for block in blocks_named(&items, ["services", "service"])? {
+        let mut body = object_of("service", block.items);
+        if let Json::Object(fields) = &mut body {
+            fields.retain(|name, _| !matches!(&*normalized(name), "check" | "checks"));
+        }
+        let checks = blocks_named(block.items, ["checks", "check"])?;
+        body["Checks"] = checks.iter().map(|check| object_of("check", check.items)).collect();
+        bodies.push(body);
+    }
+    Ok(bodies)
+}
+
+/// Returns the definitions of the items with the first name, and then those with the second.
+fn blocks_named<'i>(items: &'i [Item], names: [&str; 2]) -> Parsed<Vec<Block<'i>>> {
+    let named = names.into_iter().flat_map(|name| items.iter().filter(move |item| name_of(item) == name));
+    Ok(named.map(blocks_of).collect::<Parsed<Vec<_>>>()?.concat())
+}
+
+/// Returns the definitions of an item, which is one object or a list of them. Empty ones are left out.
+fn blocks_of(item: &Item) -> Parsed<Vec<Block<'_>>> {
+    let wrong = || format!("{} must be an object without a label, or a list", name_of(item));
+    let (values, is_list) = match &item.value {
+        _ if item.keys.len() > 1 => return Err(wrong()),
+        Value::List(values) => (values.as_slice(), true),
+        one => (std::slice::from_ref(one), false),
+    };
+    let mut blocks = Vec::new();
+    for value in values {
+        match value {
+            Value::Object(items) if registration::is_absent(&object_of("", items)) => {}
+            Value::Object(items) => {
+                blocks.push(Block { start: items.first().filter(|_| is_list).unwrap_or(item), items });
+            }
+            Value::Null => {}
+            _ => return Err(wrong()),
+        }
+    }
+    Ok(blocks)
+}
+
 fn name_of(item: &Item) -> String {
     item.keys.first().map(|key| normalized(key)).unwrap_or_default()
 }
@@ -125,26 +168,8 @@ impl File<'_> {
         self.count(item).map(|()| self.parts.push((self.lines.get(item), part)))
     }
 
-    /// Returns the definitions of an item, which is one object or a list of them. Empty ones are left out.
     fn blocks<'i>(&self, item: &'i Item) -> Parsed<Vec<Block<'i>>> {
-        let wrong = || self.error(item, &format!("{} must be an object without a label, or a list", name_of(item)));
-        let (values, is_list) = match &item.value {
-            _ if item.keys.len() > 1 => return Err(wrong()),
-            Value::List(values) => (values.as_slice(), true),
-            one => (std::slice::from_ref(one), false),
-        };
-        let mut blocks = Vec::new();
-        for value in values {
-            match value {
-                Value::Object(items) if registration::is_absent(&object_of("", items)) => {}
-                Value::Object(items) => {
-                    blocks.push(Block { start: items.first().filter(|_| is_list).unwrap_or(item), items });
-                }
-                Value::Null => {}
-                _ => return Err(wrong()),
-            }
-        }
-        Ok(blocks)
+        blocks_of(item).map_err(|why| self.error(item, &why))
     }
 
     fn service(&mut self, block: Block<'_>) -> Parsed<()> {

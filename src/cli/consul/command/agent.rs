@@ -36,12 +36,21 @@ pub(super) struct Agent(pub(super) Consul);
 
 impl Agent {
     pub(super) fn of(line: &Line) -> Result<Agent, Failure> {
+        Agent::new(line, true)
+    }
+
+    /// Like [`Agent::of`], for a login. The token's file may be the one that it has yet to write.
+    pub(super) fn without_token(line: &Line) -> Result<Agent, Failure> {
+        Agent::new(line, false)
+    }
+
+    fn new(line: &Line, has_token: bool) -> Result<Agent, Failure> {
         let lookup = |variable: &str| {
             let flag = VARIABLES.iter().find(|(_, own)| *own == variable).and_then(|(flag, _)| line.non_empty(flag));
             // Any flag for the token wins over both variables.
             let is_overridden = variable == "CONSUL_HTTP_TOKEN_FILE" && line.non_empty("token").is_some();
             let inherited = std::env::var(variable).ok().filter(|value| !value.is_empty() && !is_overridden);
-            flag.map(str::to_owned).or(inherited)
+            flag.map(str::to_owned).or(inherited).filter(|_| has_token || !variable.starts_with("CONSUL_HTTP_TOKEN"))
         };
         let consul = environment::consul(lookup);
         let mut consul = consul.map_err(|why| Failure::Usage(format!("Error connecting to Consul agent: {why}")))?;

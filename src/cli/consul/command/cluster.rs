@@ -1,4 +1,5 @@
-//! The subcommands on the agent and its cluster: `members`, `info`, `join`, `leave`, `force-leave` and `reload`.
+//! The subcommands on the agent and its cluster: `members`, `info`, `join`, `leave`, `force-leave`, `reload` and
+//! `operator raft list-peers`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     ("leave", &[FLAGS], "", leave),
     ("force-leave", &[FLAGS, "prune wan"], "NODE", force_leave),
     ("reload", &[FLAGS], "", reload),
+    ("operator raft list-peers", &[FLAGS], "", list_peers),
 ];
 
 /// The exit status of `members` if no member matches.
@@ -75,8 +77,7 @@ fn members(line: &Line, streams: &mut Streams<'_>) -> Ended {
     shown.sort_by_key(|member| (!is_server(member), text(member, "Name")));
     let is_detailed = line.is_on("detailed");
     let head = if is_detailed { "Tags" } else { "Type Build Protocol DC Partition Segment" };
-    let mut rows =
-        vec![Vec::from_iter(["Node", "Address", "Status"].into_iter().chain(head.split(' ')).map(str::to_owned))];
+    let mut rows = Vec::new();
     for member in shown {
         let given = member["Tags"].as_object().into_iter().flatten();
         let mut tags = BTreeMap::from_iter(given.map(|(name, value)| (&**name, value.as_str().unwrap_or_default())));
@@ -89,15 +90,9 @@ fn members(line: &Line, streams: &mut Streams<'_>) -> Ended {
             let tag = |name| tags.get(name).and_then(|value| value.split(':').next()).unwrap_or_default().to_owned();
             row.extend(["build", "vsn", "dc", "ap", "segment"].map(tag));
         }
-        rows.push(row.iter().map(|cell| output::clean(cell)).collect());
+        rows.push(row);
     }
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths = Vec::from_iter((0..rows[0].len()).map(width));
-    for row in &rows {
-        let cells = String::from_iter(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  ")));
-        writeln!(streams.out, "{}", cells.trim_end())?;
-    }
-    Ok(Exit::Done)
+    streams.table(&Vec::from_iter(["Node", "Address", "Status"].into_iter().chain(head.split(' '))), rows.into_iter())
 }
 
 fn wan(line: &Line) -> &'static str {
@@ -178,4 +173,25 @@ fn reload(line: &Line, streams: &mut Streams<'_>) -> Ended {
         return Err(Failure::Other(format!("Error reloading: {}; the other files are reloaded", output::clean(why))));
     }
     streams.done("Configuration reload triggered")
+}
+
+fn list_peers(line: &Line, streams: &mut Streams<'_>) -> Ended {
+    let configuration = Agent::of(line)?.get("Error getting peers", "operator/raft/configuration")?;
+    let (servers, index) = (items(&configuration["Servers"]), |server: &Value| server["LastIndex"].as_u64());
+    let leaders_index = servers.iter().find(|server| server["Leader"] == true).and_then(index);
+    let rows = servers.iter().map(|server| {
+        let leads = server["Leader"] == true;
+        let lag = leaders_index.zip(index(server)).filter(|_| !leads).map(|(leader, own)| leader.saturating_sub(own));
+        let mut row = Vec::from(["Node", "ID", "Address"].map(|field| text(server, field).to_owned()));
+        row.extend([
+            if leads { "leader" } else { "follower" }.to_owned(),
+            (server["Voter"] == true).to_string(),
+            text(server, "ProtocolVersion").to_owned(),
+            index(server).map_or("-".to_owned(), |index| index.to_string()),
+            lag.map_or("-".to_owned(), |lag| format!("{lag} commit{}", if lag == 1 { "" } else { "s" })),
+        ]);
+        row
+    });
+    streams
+        .table(&["Node", "ID", "Address", "State", "Voter", "RaftProtocol", "Commit Index", "Trails Leader By"], rows)
 }

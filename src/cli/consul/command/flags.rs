@@ -1,5 +1,6 @@
 //! Parses the arguments of a subcommand as Go's package `flag` does: flags come first, and have one dash or two.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -64,6 +65,16 @@ impl Line {
     /// Like [`Line::get`], where an empty value counts as none.
     pub(super) fn non_empty(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn required(&self, name: &str) -> Result<&str, Failure> {
+        self.non_empty(name).ok_or_else(|| Failure::Usage(format!("Missing required '-{name}' flag")))
+    }
+
+    /// Returns the values of a flag of the form `KEY=VALUE` that may be repeated.
+    pub(super) fn pairs(&self, name: &str) -> Result<BTreeMap<&str, &str>, Failure> {
+        let pairs: Option<_> = self.all(name).map(|pair| pair.split_once('=')).collect();
+        pairs.ok_or_else(|| Failure::Usage(format!("Error! -{name} must have the form KEY=VALUE")))
     }
 
     pub(super) fn text(&self, name: &str) -> &str {

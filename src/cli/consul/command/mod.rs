@@ -3,10 +3,12 @@
 
 mod acl;
 mod agent;
+mod catalog;
 mod cluster;
 mod flags;
 mod kv;
 mod local;
+mod services;
 mod snapshot;
 
 use std::ffi::OsString;
@@ -36,29 +38,45 @@ impl Streams<'_> {
         writeln!(self.out, "{text}")?;
         Ok(Exit::Done)
     }
+
+    /// Like [`Streams::done`], for a table. Each row has a cell for each title.
+    fn table(&mut self, titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Ended {
+        let mut all = vec![Vec::from_iter(titles.iter().map(|title| (*title).to_owned()))];
+        all.extend(rows.map(|row| Vec::from_iter(row.iter().map(|cell| output::clean(cell)))));
+        let width = |column: usize| all.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let widths = Vec::from_iter((0..titles.len()).map(width));
+        for row in &all {
+            let cells = String::from_iter(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  ")));
+            writeln!(self.out, "{}", cells.trim_end())?;
+        }
+        Ok(Exit::Done)
+    }
 }
 
 /// Consul's other subcommands, each with what to use instead.
-const EQUIVALENTS: [(&str, &str); 13] = [
+const EQUIVALENTS: [(&str, &str); 8] = [
     ("acl", "the routes below /v1/acl/, which holdfast-consul(7) lists"),
-    ("catalog", "\"holdfast service list\" or \"holdfast node list\""),
     ("debug", "\"holdfast status\" or \"holdfast doctor\""),
     ("keyring", "\"holdfast operator keyring\" for the keys that encrypt data; there is no gossip"),
     ("lock", "\"holdfast var lock\", or Consul's own program"),
-    ("login", "POST /v1/acl/login"),
-    ("logout", "POST /v1/acl/logout"),
-    ("maint", "\"holdfast service maintenance\""),
     ("monitor", "\"holdfast monitor\""),
     ("operator", "\"holdfast operator raft\" or \"holdfast server health\""),
-    ("services", "a file and \"consul reload\", or PUT /v1/agent/service/register"),
     ("tls", "\"holdfast tls\""),
     ("watch", "\"holdfast var watch\", or Consul's own program"),
 ];
 
 fn subcommands() -> impl Iterator<Item = &'static Subcommand> {
-    [cluster::SUBCOMMANDS, local::SUBCOMMANDS, kv::SUBCOMMANDS, acl::SUBCOMMANDS, snapshot::SUBCOMMANDS]
-        .into_iter()
-        .flatten()
+    [
+        cluster::SUBCOMMANDS,
+        local::SUBCOMMANDS,
+        kv::SUBCOMMANDS,
+        acl::SUBCOMMANDS,
+        snapshot::SUBCOMMANDS,
+        catalog::SUBCOMMANDS,
+        services::SUBCOMMANDS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Runs the command with the arguments that follow its name.

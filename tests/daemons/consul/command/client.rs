@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -9,6 +10,7 @@ use holdfast::internal::wire::archive;
 use ring::digest::{SHA256, digest};
 
 use crate::rig::cli::{self, Ran};
+use crate::rig::issuer::Issuer;
 
 use super::*;
 
@@ -49,6 +51,95 @@ fn a_script_bootstraps_acls_and_uses_keys_until_it_leaves() {
     assert!(as_root("monitor").failed(127).contains("holdfast monitor"));
     assert_eq!(as_root("leave").ok(), "Graceful leave complete\n");
     assert!(agent.exit().success());
+}
+
+#[test]
+fn a_script_registers_services_lists_them_and_takes_them_out_of_service() {
+    let setup = Setup::new("");
+    let agent = start(own_address(), setup.folder(), &["-dev", "-node-meta=rack:r1"]);
+    let run = |line: &str| ran(consul(Consul::of(&agent).address, line).current_dir(setup.folder()));
+    let shows = |line: &str, text: &str| eventually(line, || (run(line).out == text).then_some(()));
+    let web = "services register -name=web -id=web1 -port=80 -tag=b -tag=a -meta=k=v -tagged-address=lan=[::1]:81";
+    assert_eq!(run(web).ok(), "Registered service: web\n");
+    let stored = Consul::of(&agent).get("agent/service/web1").json();
+    assert_eq!([&stored["Port"], &stored["Meta"]], [&json!(80), &json!({ "k": "v" })]);
+    assert_eq!(stored["TaggedAddresses"]["lan"], json!({ "Address": "::1", "Port": 81 }));
+    let db = r#"service { name = "db" port = 5432 check { ttl = "3h" } checks = [{ ttl = "1h" }, { ttl = "2h" }] }"#;
+    fs::write(setup.folder().join("db.hcl"), db).unwrap();
+    assert_eq!(run("services register db.hcl").ok(), "Registered service: db\n");
+    assert_eq!(Consul::of(&agent).get("agent/checks").json().as_object().unwrap().len(), 3);
+    assert!(run("services register -name=web db.hcl").failed(1).contains("either"));
+
+    shows("catalog services -tags", "consul      \ndb          \nweb         a,b\n");
+    assert_eq!(run("catalog datacenters").ok(), "dc1\n");
+    let nodes = run("catalog nodes -service=web -detailed -node-meta=rack=r1").ok();
+    assert!(nodes.starts_with("Node ") && nodes.contains("rack=r1"), "{nodes}");
+    let node = nodes.lines().nth(1).unwrap().split(' ').next().unwrap();
+    assert_eq!(run(&format!("catalog services -node={node}")).ok(), "consul\ndb\nweb\n");
+    let none = run("catalog nodes -node-meta=rack=r2");
+    assert!(none.status == Some(0) && none.out.is_empty() && none.err.starts_with("No nodes"), "{none:?}");
+    let peers = run("operator raft list-peers").ok();
+    assert!(peers.lines().nth(1).is_some_and(|row| row.starts_with(node) && row.contains(" leader  true ")), "{peers}");
+
+    assert_eq!(
+        run("maint -enable -service=web1 -reason=a&b").ok(),
+        "Service maintenance is now enabled for \"web1\"\n"
+    );
+    assert_eq!(run("maint").ok(), "Service:\n  ID:     web1\n  Reason: a&b\n\n");
+    assert!(run("maint -disable -service=absent").failed(1).contains("404"));
+    assert_eq!(run("services deregister -id=web1").ok(), "Deregistered service: web1\n");
+    assert_eq!(run("services deregister db.hcl").ok(), "Deregistered service: db\n");
+    shows("catalog services", "consul\n");
+    run("maint -enable -reason=disk").ok();
+    assert_eq!(run("maint").ok(), format!("Node:\n  Name:   {node}\n  Reason: disk\n\n"));
+    assert_eq!(run("maint -disable").ok() + &run("maint").ok(), "Node maintenance is now disabled\n");
+}
+
+#[test]
+fn a_job_logs_in_with_a_method_and_a_rule_that_a_script_has_made() {
+    let (setup, issuer) = (Setup::new(""), Issuer::start(None));
+    let acl = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "root" } }"#;
+    let agent = start(own_address(), setup.folder(), &["-dev", acl]);
+    let run = |line: &str, (name, value): (&str, &str)| {
+        ran(consul(Consul::of(&agent).address, line).env(name, value).current_dir(setup.folder()))
+    };
+    let as_root = |line: &str| run(line, ("CONSUL_HTTP_TOKEN", "root"));
+    let as_job = |line: &str| run(line, ("CONSUL_HTTP_TOKEN_FILE", "new/token"));
+    eventually("the token", || (as_root("acl auth-method list").status == Some(0)).then_some(()));
+    let config = &issuer.method()[0]["Config"];
+    assert!(as_root("acl auth-method create -name=jobs").failed(1).contains("'-type'"));
+    assert!(!as_root(r#"acl auth-method create -name=a -type=jwt -config="hunter2""#).failed(1).contains("hunter2"));
+    as_root(&format!("acl auth-method create -name=jobs -type=jwt -max-token-ttl=1h -config={config}")).ok();
+    let fields = "Name:          jobs\nType:          jwt\nDescription:   CI\nMaxTokenTTL:   1h0m0s\n";
+    assert_eq!(
+        as_root("acl auth-method update -name=jobs -description=CI").ok(),
+        format!("{fields}Config:\n{config:#}\n")
+    );
+    assert_eq!(as_root("acl auth-method list").ok(), "jobs:\n   Type:         jwt\n   Description:  CI\n\n");
+    let rule = as_root("acl binding-rule create -method=jobs -bind-name=x -selector=value.job==db -format=json").json();
+    let id = rule["ID"].as_str().unwrap();
+
+    fs::write(setup.folder().join("jwt"), format!("{}\n", issuer.login(0, "web")["BearerToken"].as_str().unwrap()))
+        .unwrap();
+    let (login, sink) = (
+        "login -method=jobs -bearer-token-file=jwt -token-sink-file=new/token -meta=a=b",
+        setup.folder().join("new/token"),
+    );
+    assert!(as_job(login).failed(1).contains("403") && !sink.exists());
+    as_root(&format!("acl binding-rule update -id={} -no-merge -bind-name=${{value.job}}", &id[..8])).ok();
+    assert!(as_root("acl binding-rule list -method=jobs").ok().starts_with(&format!("{id}:\n   AuthMethod:   jobs\n")));
+    assert_eq!(as_job(login).ok(), "");
+    assert_eq!(sink.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let token = as_job("acl token read -self").ok();
+    assert!(token.contains(r#"{"a":"b"}"#) && token.contains("   web (Datacenters: all)"), "{token}");
+    assert_eq!(as_job("logout").ok(), "");
+    assert!(as_job("acl token read -self").failed(1).contains("403"));
+    assert_eq!(
+        as_root(&format!("acl binding-rule delete -id={id}")).ok(),
+        format!("Binding rule {id:?} deleted successfully\n")
+    );
+    assert_eq!(as_root("acl auth-method delete -name=jobs").ok(), "Auth method \"jobs\" deleted successfully\n");
+    assert!(as_root("acl auth-method read -name=jobs").failed(1).contains("404"));
 }
 
 /// Returns an archive with the files and the metadata that Consul 1.16.4 writes.

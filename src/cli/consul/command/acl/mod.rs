@@ -1,6 +1,7 @@
-//! The subcommands of `consul acl`: the bootstrap, an agent's tokens, and policies, roles and tokens.
+//! The subcommands for ACLs: the bootstrap, an agent's tokens, logins, and the objects of each [`Kind`].
 
 mod grants;
+mod logins;
 mod print;
 
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::base::uuid::is_uuid;
 use crate::cli::consul::{items, text};
 use crate::cli::{Failure, output};
 
-use self::Kind::{Policy, Role, Token};
+use self::Kind::{Method, Policy, Role, Rule, Token};
 use super::agent::{Agent, FLAGS, escaped};
 use super::flags::{Line, data_text, file_text};
 use super::{Ended, Streams, Subcommand};
@@ -62,6 +63,26 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     ),
     ("acl token clone", &[FLAGS, ACCESSED, "description= format="], "", clone),
     ("acl token delete", &[FLAGS, ACCESSED], "", |line, streams| delete(Token, line, streams)),
+    ("acl auth-method create", &[FLAGS, SHOWN, "type=", logins::OF_METHOD], "", |line, streams| {
+        create(Method, line, streams)
+    }),
+    ("acl auth-method read", &[FLAGS, SHOWN, "name="], "", |line, streams| read(Method, line, streams)),
+    ("acl auth-method list", &[FLAGS, SHOWN], "", |line, streams| list(Method, line, streams)),
+    ("acl auth-method update", &[FLAGS, SHOWN, "no-merge", logins::OF_METHOD], "", |line, streams| {
+        update(Method, line, streams)
+    }),
+    ("acl auth-method delete", &[FLAGS, "name="], "", |line, streams| delete(Method, line, streams)),
+    ("acl binding-rule create", &[FLAGS, SHOWN, "method=", logins::OF_RULE], "", |line, streams| {
+        create(Rule, line, streams)
+    }),
+    ("acl binding-rule read", &[FLAGS, SHOWN, "id="], "", |line, streams| read(Rule, line, streams)),
+    ("acl binding-rule list", &[FLAGS, SHOWN, "method="], "", |line, streams| list(Rule, line, streams)),
+    ("acl binding-rule update", &[FLAGS, SHOWN, "id= no-merge", logins::OF_RULE], "", |line, streams| {
+        update(Rule, line, streams)
+    }),
+    ("acl binding-rule delete", &[FLAGS, "id="], "", |line, streams| delete(Rule, line, streams)),
+    ("login", &[FLAGS, logins::OF_LOGIN], "", logins::login),
+    ("logout", &[FLAGS], "", logins::logout),
 ];
 
 /// The objects that a flag may name in place of their IDs.
@@ -76,6 +97,8 @@ enum Kind {
     Policy,
     Role,
     Token,
+    Method,
+    Rule,
 }
 
 impl Kind {
@@ -85,7 +108,14 @@ impl Kind {
             Policy => ["policy", "policies", "ID"],
             Role => ["role", "roles", "ID"],
             Token => ["token", "tokens", "AccessorID"],
+            Method => ["auth-method", "auth-methods", "Name"],
+            Rule => ["binding-rule", "binding-rules", "ID"],
         }
+    }
+
+    /// Returns the name of the kind in messages.
+    fn noun(self) -> String {
+        self.names()[0].replace('-', " ")
     }
 
     fn route(self, id: &str) -> String {
@@ -94,8 +124,8 @@ impl Kind {
 
     /// Returns the one ID that begins with `start`.
     fn whole_id(self, agent: &Agent, start: &str) -> Result<String, Failure> {
-        let ([word, plural, field], built_in) =
-            (self.names(), BUILT_IN.iter().find(|it| (it.0, it.1) == (self, start)));
+        let (word, [_, plural, field]) = (self.noun(), self.names());
+        let built_in = BUILT_IN.iter().find(|it| (it.0, it.1) == (self, start));
         if let Some(id) = built_in.map(|(.., id)| *id).or(is_uuid(start).then_some(start)) {
             return Ok(id.to_owned());
         }
@@ -113,6 +143,9 @@ impl Kind {
         match (line.non_empty("accessor-id").or(line.non_empty("id")), line.non_empty("name"), self) {
             (Some(start), ..) => self.whole_id(agent, start),
             (None, _, Token) => Err(Failure::Usage("Must specify the -accessor-id parameter".to_owned())),
+            (None, _, Rule) => Err(Failure::Usage("Must specify the -id parameter".to_owned())),
+            (None, None, Method) => Err(Failure::Usage("Must specify the -name parameter".to_owned())),
+            (None, Some(name), Method) => Ok(name.to_owned()),
             (None, None, _) => Err(Failure::Usage("Must specify either the -id or -name parameters".to_owned())),
             (None, Some(name), _) => {
                 let doing = format!("Error determining {} ID", self.names()[0]);
@@ -122,7 +155,7 @@ impl Kind {
     }
 
     fn read(self, agent: &Agent, id: &str) -> Result<Value, Failure> {
-        agent.get(&format!("Error reading {} {id:?}", self.names()[0]), &self.route(id))
+        agent.get(&format!("Error reading {} {id:?}", self.noun()), &self.route(id))
     }
 }
 
@@ -158,6 +191,9 @@ fn set_agent_token(line: &Line, streams: &mut Streams<'_>) -> Ended {
 
 /// Gives an object the fields that the flags have.
 fn edit(kind: Kind, object: &mut Value, agent: &Agent, line: &Line) -> Result<(), Failure> {
+    if matches!(kind, Method | Rule) {
+        return logins::edit(kind, object, line);
+    }
     for (flag, field) in
         [("name", "Name"), ("description", "Description"), ("accessor", "AccessorID"), ("secret", "SecretID")]
     {
@@ -179,12 +215,12 @@ fn edit(kind: Kind, object: &mut Value, agent: &Agent, line: &Line) -> Result<()
 }
 
 fn create(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
-    let (agent, mut object, word) = (connect(line)?, json!({}), kind.names()[0]);
-    if kind != Token && line.non_empty("name").is_none() {
-        return Err(Failure::Usage("Missing required '-name' flag".to_owned()));
+    let (agent, mut object, word) = (connect(line)?, json!({}), kind.noun());
+    if matches!(kind, Policy | Role) {
+        line.required("name")?;
     }
     edit(kind, &mut object, &agent, line)?;
-    if kind != Policy && !grants::has_any(&object) {
+    if matches!(kind, Role | Token) && !grants::has_any(&object) {
         return Err(Failure::Usage(format!("Cannot create a {word} without a policy, a role or an identity")));
     }
     if line.is_on("local") {
@@ -194,7 +230,8 @@ fn create(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
         let wrong = || Failure::Usage("Error! -expires-ttl must be a duration such as 24h".to_owned());
         object["ExpirationTTL"] = go_duration(ttl).ok_or_else(wrong)?.max(0).into();
     }
-    let created = agent.json(&format!("Failed to create new {word}"), "PUT", &format!("acl/{word}"), &object)?;
+    let route = format!("acl/{}", kind.names()[0]);
+    let created = agent.json(&format!("Failed to create new {word}"), "PUT", &route, &object)?;
     print::one(kind, &created, line, streams)
 }
 
@@ -205,8 +242,9 @@ fn read(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
 }
 
 fn list(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
-    let [word, plural, _] = kind.names();
-    let all = connect(line)?.get(&format!("Failed to retrieve the {word} list"), &format!("acl/{plural}"))?;
+    let of_method = line.non_empty("method").map(|name| format!("?authmethod={}", escaped(name)));
+    let route = format!("acl/{}{}", kind.names()[1], of_method.unwrap_or_default());
+    let all = connect(line)?.get(&format!("Failed to retrieve the {} list", kind.noun()), &route)?;
     print::list(kind, items(&all), line, streams)
 }
 
@@ -217,10 +255,14 @@ fn update(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
     let agent = connect(line)?;
     let id = kind.chosen_id(&agent, line)?;
     let stored = kind.read(&agent, &id)?;
-    let mut object = if line.is_on("no-merge") || !stored.is_object() { json!({ "ID": id }) } else { stored };
+    let mut object = match kind {
+        _ if stored.is_object() && !line.is_on("no-merge") => stored,
+        Method => json!({ "Type": stored["Type"] }),
+        Rule => json!({ "ID": id, "AuthMethod": stored["AuthMethod"] }),
+        Policy | Role | Token => json!({ "ID": id }),
+    };
     edit(kind, &mut object, &agent, line)?;
-    let updated =
-        agent.json(&format!("Error updating {} {id:?}", kind.names()[0]), "PUT", &kind.route(&id), &object)?;
+    let updated = agent.json(&format!("Error updating {} {id:?}", kind.noun()), "PUT", &kind.route(&id), &object)?;
     print::one(kind, &updated, line, streams)
 }
 
@@ -231,7 +273,7 @@ fn clone(line: &Line, streams: &mut Streams<'_>) -> Ended {
 }
 
 fn delete(kind: Kind, line: &Line, streams: &mut Streams<'_>) -> Ended {
-    let (agent, word) = (Agent::of(line)?, kind.names()[0]);
+    let (agent, word) = (Agent::of(line)?, kind.noun());
     let id = kind.chosen_id(&agent, line)?;
     agent.send(&format!("Error deleting {word} {id:?}"), "DELETE", &kind.route(&id), &[])?;
     streams.done(format_args!("{}{} {id:?} deleted successfully", word[..1].to_uppercase(), &word[1..]))

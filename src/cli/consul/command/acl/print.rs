@@ -1,4 +1,4 @@
-//! Prints policies, roles and tokens in Consul's two formats.
+//! Prints the objects of the ACL system in Consul's two formats.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -18,17 +18,19 @@ pub(super) fn one(kind: Kind, object: &Value, line: &Line, streams: &mut Streams
         Kind::Policy => {
             streams.done(format_args!("{}Rules:\n{}", fields(kind, object, line, ""), text(object, "Rules")))
         }
-        Kind::Role | Kind::Token => streams.done(fields(kind, object, line, "")),
+        Kind::Method => streams.done(format_args!("{}Config:\n{:#}", fields(kind, object, line, ""), object["Config"])),
+        Kind::Role | Kind::Token | Kind::Rule => streams.done(fields(kind, object, line, "")),
     }
 }
 
 pub(super) fn list(kind: Kind, all: &[Value], line: &Line, streams: &mut Streams<'_>) -> Ended {
-    let named = |one: &Value| format!("{}:\n{}", text(one, "Name"), fields(kind, one, line, "   "));
+    let title = if kind == Kind::Rule { "ID" } else { "Name" };
+    let named = |one: &Value| format!("{}:\n{}", text(one, title), fields(kind, one, line, "   "));
     match kind {
         _ if line.wants_json()? => json(&all, streams),
         _ if all.is_empty() => Ok(Exit::Done),
         Kind::Token => streams.done(Vec::from_iter(all.iter().map(|one| fields(kind, one, line, ""))).join("\n")),
-        Kind::Policy | Kind::Role => streams.done(String::from_iter(all.iter().map(named))),
+        Kind::Policy | Kind::Role | Kind::Method | Kind::Rule => streams.done(String::from_iter(all.iter().map(named))),
     }
 }
 
@@ -38,7 +40,7 @@ fn json(value: &impl Serialize, streams: &mut Streams<'_>) -> Ended {
     streams.done("")
 }
 
-/// Returns the lines of an object. With an `indent` it is an item of a list, under its name.
+/// Returns the lines of an object. With an `indent` it is an item of a list, under its name or ID.
 fn fields(kind: Kind, object: &Value, line: &Line, indent: &str) -> String {
     let own = |label: &'static str| (label, text(object, label).to_owned());
     let mut pairs = Vec::new();
@@ -48,17 +50,33 @@ fn fields(kind: Kind, object: &Value, line: &Line, indent: &str) -> String {
         pairs.extend(object["AuthMethod"].as_str().map(|method| ("Auth Method", format!("{method} (Namespace: )"))));
         pairs.push(("Create Time", time(text(object, "CreateTime"))));
         pairs.extend(object["ExpirationTime"].as_str().map(|end| ("Expiration Time", time(end))));
+    } else if kind == Kind::Method {
+        let is_shown = |(label, value): &(&str, String)| match *label {
+            "Type" | "Description" => true,
+            "DisplayName" => !value.is_empty(),
+            _ => !value.is_empty() && indent.is_empty(),
+        };
+        let all = ["Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality"].map(own);
+        pairs.extend(all.into_iter().filter(is_shown));
+    } else if kind == Kind::Rule {
+        pairs.extend(indent.is_empty().then(|| own("ID")));
+        pairs.extend(["AuthMethod", "Description", "BindType", "BindName", "Selector"].map(own));
     } else {
         pairs
             .extend(["ID", "Name", "Description"].into_iter().filter(|it| *it != "Name" || indent.is_empty()).map(own));
         pairs.extend((kind == Kind::Policy).then(|| ("Datacenters", datacenters(object).unwrap_or_default())));
     }
     if line.is_on("meta") {
-        pairs.push(("Hash", hex::encode(decode_value(text(object, "Hash").as_bytes()).unwrap_or_default())));
+        let hash = hex::encode(decode_value(text(object, "Hash").as_bytes()).unwrap_or_default());
+        pairs.extend((!matches!(kind, Kind::Method | Kind::Rule)).then_some(("Hash", hash)));
         pairs.push(("Create Index", object["CreateIndex"].to_string()));
         pairs.push(("Modify Index", object["ModifyIndex"].to_string()));
     }
-    let width = if kind == Kind::Token { 18 } else { 14 };
+    let width = match kind {
+        Kind::Token => 18,
+        Kind::Method if indent.is_empty() => 15,
+        _ => 14,
+    };
     let pairs = pairs.into_iter().map(|(label, value)| format!("{:width$}{value}", format!("{label}:")));
     pairs.chain(grants(object)).map(|text| format!("{indent}{text}\n")).collect()
 }

@@ -3,6 +3,9 @@
 //! A waiter is known by the lock ID that it has chosen, or else by its session and sequence number. The leader sends its
 //! waiters to the other servers, outside the log. The next leader gives each one its place back when its call arrives.
 //!
+//! The list also has the waiters whose calls have just ended. A relay that learns of an election before the leader does
+//! takes its calls back, and the leader cannot tell that from callers that have gone.
+//!
 //! **Invariant:** only a leader assigns places. No caller says anything about its own, so none can claim a better one.
 
 use std::collections::BTreeMap;
@@ -37,10 +40,21 @@ struct Place {
 enum Presence {
     /// This call is in the lock's queue.
     Queued(CallId),
-    /// The waiter was in the queue of the previous leader, or of one that is stepping down.
+    /// The waiter had a place at the previous leader, or at one that is stepping down.
     Awaited,
     /// The waiter's call has ended, and its place is kept until this time.
     Left(Instant),
+}
+
+impl Place {
+    /// Returns the time at which the place ends, if its waiter's call has ended.
+    fn ends_at(&self) -> Option<Instant> {
+        if let Presence::Left(until) = self.presence { Some(until) } else { None }
+    }
+
+    fn is_kept(&self, now: Instant) -> bool {
+        self.ends_at().is_none_or(|until| now < until)
+    }
 }
 
 /// The places of the waiters of all locks.
@@ -55,6 +69,8 @@ pub(in crate::server) struct LockOrder {
     last_arrival: (Instant, u64),
     /// Whether the other servers lack the current list.
     is_unsent: bool,
+    /// The time at which a place in the last list ends.
+    outdated_at: Option<Instant>,
     paused_until: Instant,
 }
 
@@ -80,7 +96,11 @@ pub(super) fn waiter_of((namespace, path): &LockKey, active: &ActiveCall, id: Ca
 impl LockOrder {
     /// Returns the time at which to call [`LockOrder::end_awaiting`] and [`LockOrder::take_list`].
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        self.awaited_until.into_iter().chain(self.is_unsent.then_some(self.paused_until)).min()
+        self.awaited_until.into_iter().chain(self.list_due_at()).min()
+    }
+
+    fn list_due_at(&self) -> Option<Instant> {
+        if self.is_unsent { Some(self.paused_until) } else { self.outdated_at.map(|at| at.max(self.paused_until)) }
     }
 
     /// Whether no lock has a place.
@@ -95,8 +115,7 @@ impl LockOrder {
 
     /// Returns the time from which a waiter counts as waiting: that of its place, or else just when it has `arrived`.
     pub(super) fn since(&mut self, now: Instant, waiter: LockWaiter, arrived: Instant) -> Instant {
-        let is_kept = |place: &&Place| !matches!(place.presence, Presence::Left(until) if until <= now);
-        if let Some(place) = self.places.get(&waiter).filter(is_kept) {
+        if let Some(place) = self.places.get(&waiter).filter(|place| place.is_kept(now)) {
             return place.since;
         }
         let (last, ties) = self.last_arrival;
@@ -159,11 +178,11 @@ impl LockOrder {
     }
 
     /// Ends a leadership. The places stay, because this server may also be the next leader.
-    pub(super) fn end(&mut self) {
-        let queued = self.places.values_mut().filter(|place| matches!(place.presence, Presence::Queued(_)));
-        queued.for_each(|place| place.presence = Presence::Awaited);
+    pub(super) fn end(&mut self, now: Instant) {
+        self.places.retain(|_, place| place.is_kept(now));
+        self.places.values_mut().for_each(|place| place.presence = Presence::Awaited);
         self.by_call.clear();
-        self.awaited_until = None;
+        (self.awaited_until, self.outdated_at) = (None, None);
     }
 
     /// Replaces the places with a leader's list, unless that is older. `current` is the term that this server is in,
@@ -199,12 +218,12 @@ impl LockOrder {
 
     /// Returns the waiters in their order, if the list for the other servers is due.
     pub(in crate::server) fn take_list(&mut self, now: Instant) -> Option<Vec<LockWaiter>> {
-        if !self.is_unsent || now < self.paused_until {
+        if self.list_due_at().is_none_or(|at| now < at) {
             return None;
         }
-        self.places.retain(|_, place| !matches!(place.presence, Presence::Left(until) if until <= now));
-        let present = self.places.iter().filter(|(_, place)| !matches!(place.presence, Presence::Left(_)));
-        let mut list: Vec<_> = present.map(|(waiter, place)| (place.since, *waiter)).collect();
+        self.places.retain(|_, place| place.is_kept(now));
+        self.outdated_at = self.places.values().filter_map(Place::ends_at).min();
+        let mut list: Vec<_> = self.places.iter().map(|(waiter, place)| (place.since, *waiter)).collect();
         list.sort_unstable();
         (self.is_unsent, self.paused_until) = (false, now + PAUSE_A_WAITER * self.places.len() as u32);
         Some(list.into_iter().map(|(_, waiter)| waiter).collect())

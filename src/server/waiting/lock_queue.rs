@@ -367,7 +367,7 @@ impl LockQueue {
                 self.leave(&turn.lock, id);
             }
         }
-        self.order.end();
+        self.order.end(cx.now);
     }
 }
 

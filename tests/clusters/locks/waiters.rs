@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cli::{self, Follow};
-use crate::rig::cluster::{Cluster, Shape};
+use crate::rig::cluster::{Cluster, Shape, SlowSyncs};
 use crate::rig::http::request;
 use crate::rig::{Daemon, HttpClient, Setup, eventually};
 
@@ -87,6 +88,27 @@ fn waiters_keep_their_order_when_the_leader_dies() {
 #[ignore = "takes over ten seconds"]
 fn waiters_keep_their_order_when_the_leader_freezes() {
     keep_order(Cluster::start(Shape::of(3).direct()), Cluster::pause);
+}
+
+// The next leader tells an agent of the election at once, and the old leader only after a sync. The agent listens to two
+// of the servers, so each of them takes over once.
+#[test]
+#[ignore = "needs strace"]
+fn waiters_at_an_agent_keep_their_order_when_the_leadership_is_transferred() {
+    let cluster = Cluster::start(Shape::of(3).direct());
+    let (leader, agent) = (cluster.until_leader(), start_agent(&cluster));
+    hold(&agent, "acquire");
+    let waiters = Waiters::start(&cluster, std::iter::repeat_n(agent.rpc.to_string(), 10));
+    for next in [1, 2, 3].map(|nth| (leader + nth) % 3) {
+        let (id, _slow) = (cluster.id_of(next, next), SlowSyncs::of(&cluster, next, Duration::from_millis(100)));
+        eventually("the transfer", || {
+            cluster.daemon(next).holdfast(&["operator", "raft", "transfer-leadership", &id]);
+            (cluster.until_leader() == next).then_some(())
+        });
+        until_waiting(&agent, 10);
+    }
+    hold(&agent, "release");
+    waiters.assert_run_in_order();
 }
 
 #[test]

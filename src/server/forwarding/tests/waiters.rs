@@ -178,6 +178,11 @@ fn wait_at_leader(pair: &mut Pair, holder: u8, seconds: i64) -> ConnId {
 fn after_takeover() -> Pair {
     let (mut old, _) = with_waiter(Via::Leader);
     wait_at_leader(&mut old, 3, 200);
+    successor_of(old)
+}
+
+/// Returns a leader that has the lock of holder 1, and the last list of the waiters at `old`.
+fn successor_of(mut old: Pair) -> Pair {
     old.leader.server.lock_queue.order.resend();
     let list = old.leader.server.lock_queue.order.take_list(old.leader.now + Duration::from_secs(1)).unwrap();
     let mut new = Pair::new(Via::Leader);
@@ -208,6 +213,22 @@ fn a_new_leader_keeps_a_free_lock_for_the_first_waiter() {
     let again = wait_at_leader(&mut pair, 2, 200);
     pass_on(&mut pair, 3, fourth);
     pass_on(&mut pair, 4, again);
+}
+
+#[test]
+fn a_place_is_passed_on_for_as_long_as_it_is_kept() {
+    for (pause, order) in [(1, [2, 3]), (12, [3, 2])] {
+        let (mut old, second) = with_waiter(Via::Relay);
+        wait_at_leader(&mut old, 3, 200);
+        old.entry().feed(Input::Eof { conn: second });
+        old.wait(Duration::from_secs(pause));
+        assert_eq!(old.leader.server.lock_queue.order.next().is_some(), pause == 1, "the end of a place is announced");
+        let mut pair = successor_of(old);
+        let [third, second] = [3, 2].map(|holder| wait_at_leader(&mut pair, holder, 200));
+        let conn = |holder| if holder == 2 { second } else { third };
+        pass_on(&mut pair, 1, conn(order[0]));
+        pass_on(&mut pair, order[0], conn(order[1]));
+    }
 }
 
 #[test]

@@ -33,7 +33,10 @@ fn run(cluster: &mut Cluster, at: usize, program: Option<&Path>) {
 
 /// Stops a server gracefully and restarts it on its data, while the others keep serving the load.
 fn restart(cluster: &mut Cluster, load: &Load, at: usize, program: Option<&Path>) {
+    let log = cluster.daemon(at).log.clone();
     assert_eq!(cluster.stop(at), Some(0));
+    log.until_end();
+    assert_eq!(log.count("drain timeout"), 0, "{:#?}", log.lines());
     load.until_more(20);
     run(cluster, at, program);
     cluster.until_ready();

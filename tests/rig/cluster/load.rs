@@ -214,7 +214,8 @@ impl Client {
                 Some(server) => match request(&mut self.caller, server) {
                     Ok(response) => return Ok(Some(response)),
                     Err(RequestError::TimedOut(_)) => return Err("no answer in time".to_owned()),
-                    Err(RequestError::NoResponse(_)) => {
+                    Err(RequestError::NoResponse(cause)) => {
+                        eprintln!("{:?}: no response from {server}: {cause:?}", self.shared.start.elapsed());
                         self.shared.unanswered.fetch_add(1, Ordering::Relaxed);
                         self.home += 1;
                         return Ok(None);

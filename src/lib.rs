@@ -132,7 +132,7 @@
 /// | `wire/body/x.rs` | requests and replies | `wire/entry.rs`: a row per log command |
 /// | `state/x.rs` | the table, its commands and its `Section` | `state/mod.rs`: a field, and an arm per command; `state/section.rs`: a tag; `state/snapshot/sections.rs`: a row |
 /// | `api/x.rs` | handlers | as above |
-/// | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
+/// | `api/http/routes/x.rs` | HTTP handlers and JSON shapes | `api/http/routes/table.rs`: a row per route |
 ///
 /// Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
 /// `tests/rights.txt`, holdfast-rights(7) and holdfast-http(7). A missing row, field, arm, sample or line fails the
@@ -150,6 +150,11 @@
 /// Never change what an existing command does, because logs are replayed and servers of two versions apply the same
 /// entries. Add a command instead. The server refuses a handler's `Outcome::Propose` until every member is known to
 /// support its command; code that proposes in any other way must call `Peers::check_all_support` itself.
+///
+/// A route of Consul's port takes a row in `src/api/http/consul/routes.rs`, and a handler in the file of its subject
+/// beside it, such as `src/api/http/consul/keys.rs`. A new form of reply also takes a variant and an arm in
+/// `src/api/http/consul/render.rs`. `src/api/http/router.rs` describes the columns. A test then prints the route's line
+/// for `tests/rights.txt`, and others check its parameters, its limit and its permission.
 ///
 /// [`config`] explains how to add a configuration key.
 ///

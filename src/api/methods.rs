@@ -86,7 +86,7 @@ macro_rules! row {
         }
 
         /// The row of a method that only other programs have.
-        pub(crate) const FOREIGN: Row = Row {
+        const FOREIGN: Row = Row {
             id: TypeId::of::<()>(), name: "", permission: "", nomad: "", audit: COMMON,
             small: None, lists: None, needs: None, at_relay: None, $($flag: false,)*
         };

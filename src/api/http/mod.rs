@@ -1,6 +1,8 @@
 //! The HTTP API: maps a request to an RPC call, and the call's result to a response. Uses no sockets and no state.
 //!
-//! To add a path, add a row in `routes`. Source: Nomad `command/agent/http.go`.
+//! Each port has a table of routes in the form of [`router`]: `routes/table.rs` and `consul/routes.rs`.
+//!
+//! Source: Nomad `command/agent/http.go`.
 
 mod arguments;
 mod body;
@@ -11,6 +13,7 @@ mod probes;
 mod query;
 mod render;
 pub(crate) mod reply;
+mod router;
 mod routes;
 mod session_headers;
 mod shapes;
@@ -42,7 +45,11 @@ use self::query::{Query, percent_decode};
 pub(crate) use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
 use self::reply::{Refusal, coded, empty_reply, error_reply, refusal, text_reply};
-use self::routes::{Parts, PlanResult, RouteMatch, RouteRequest};
+#[cfg(test)]
+pub(crate) use self::router::Route;
+pub(crate) use self::router::Size;
+use self::router::{Parts, PlanResult};
+use self::routes::RouteRequest;
 pub(crate) use self::session_headers::SessionFields;
 use self::session_headers::SessionHeaders;
 pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION};
@@ -210,41 +217,32 @@ fn planned(request: &HttpRequest, info: &HttpInfo, cors: bool, reads_body: bool)
         reply.headers.insert(0, ("Location", location));
         return Ok(Plan::Reply(reply));
     }
-    let found = match routes::find(&request.path) {
-        here @ RouteMatch::Here(..) => here,
-        // `/v1/nodes/` is `/v1/nodes`.
-        other => match request.path.strip_suffix('/').map(routes::find) {
-            Some(here @ RouteMatch::Here(..)) => here,
-            _ => other,
-        },
-    };
-    if !matches!(found, RouteMatch::Here(..))
-        && let Some(reply) = consul::at_wrong_port(&request.path)
-    {
-        return Err(reply.into());
-    }
-    let (path, escaped) = match found {
-        RouteMatch::Here(path, parts) => (path, parts),
-        RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, info), request)),
-        RouteMatch::Nothing if info.fronts_nomad && request.path.starts_with("/.well-known/") => {
-            return Err(not_served(request, info).into());
-        }
-        RouteMatch::Nothing => return Err(with_nearest_path(empty_reply(404), request)),
+    let Some(found) = routes::find(request) else {
+        return Err(match consul::at_wrong_port(&request.path) {
+            Some(reply) => reply.into(),
+            None if routes::is_nomads(&request.path) => with_nearest_path(not_served(request, info), request),
+            None if info.fronts_nomad && request.path.starts_with("/.well-known/") => not_served(request, info).into(),
+            None => with_nearest_path(empty_reply(404), request),
+        });
     };
     if let Some(reply) = preflight(request, cors) {
         return Ok(Plan::Reply(reply));
     }
     let mut parts = Parts::new();
-    for part in escaped {
+    for part in &found.parts {
         parts.push(percent_decode(part, false).ok_or_else(|| refusal(400, "invalid URL escape in path"))?);
     }
-    let query = Query::parse(&request.query)?;
+    let mut query = Query::parse(&request.query)?;
     if matches!(&*request.method, "PUT" | "POST" | "DELETE") {
-        query.check_write(&request.path)?;
+        query.check_write(found.route)?;
     }
     if info.fronts_nomad {
         refuse_extensions(request, &query)?;
+        if !found.route.at_nomad {
+            return Err(not_served(request, info).into());
+        }
     }
+    found.check_name()?;
     let view = RenderOptions {
         pretty: query.flag("pretty"),
         gzip: accepts_gzip(request),
@@ -252,13 +250,29 @@ fn planned(request: &HttpRequest, info: &HttpInfo, cors: bool, reads_body: bool)
         retry_after_seconds: retry_after_seconds(request),
         kind: Rendering::Empty(MetaHeaders::None),
     };
-    with_session_fields((path.plan)(&RouteRequest { request, info, query, parts, view, reads_body })?, request)
+    query.route = Some(found.route);
+    with_session_fields((found.handler)(&RouteRequest { request, info, query, parts, view, reads_body })?, request)
 }
 
-/// Returns all path patterns, with `:` and `*` as wildcards.
+/// Returns the routes of Consul's port, or those of the ordinary one.
 #[cfg(test)]
-pub(crate) fn patterns() -> Vec<String> {
-    routes::patterns()
+pub(crate) fn routes(of_consul: bool) -> Vec<&'static Route> {
+    match of_consul {
+        true => consul::routes::ROWS.iter().map(|row| &row.route).collect(),
+        false => routes::table::ROWS.iter().map(|row| &row.route).collect(),
+    }
+}
+
+/// Returns the error for a body of `bytes`, if the request's route takes none so large. The items of a variable may
+/// have `variable_bytes`.
+pub(crate) fn excess_of(request: &HttpRequest, info: &HttpInfo, bytes: usize, variable_bytes: usize) -> Option<String> {
+    let size = match info.is_consul {
+        true if is_for_page(request, info) => routes::find(&ui::at_http_port(request))?.route.size,
+        // This port reads the body before it answers 400, also for a path that has no route.
+        true => consul::route_of(request).map_or(Size::Values, |route| route.size),
+        false => routes::find(request)?.route.size,
+    };
+    size.excess(bytes, &info.agent, variable_bytes)
 }
 
 /// Adds the request's session headers to a plan, or refuses the request if they are invalid.

@@ -14,26 +14,13 @@ use crate::wire::http::HttpRequest;
 use super::arguments::ReadOptions;
 use super::page_token;
 use super::reply::{Refusal, refusal};
+use super::router::Route;
 
 /// Maximum number of parameters in a request.
 pub(super) const MAX_PARAMETERS: usize = 1024;
 
-/// Precondition parameters of writes, each with the path prefixes that accept it.
-const GUARDS: &[(&str, &[&str])] = &[
-    (
-        "cas",
-        &[
-            "/v1/var/",
-            "/v1/operator/autopilot/configuration",
-            "/v1/operator/scheduler/configuration",
-            "/v1/holdfast/consul/key",
-            "/v1/holdfast/policy/",
-            "/v1/holdfast/role",
-            "/v1/holdfast/namespace/",
-        ],
-    ),
-    ("fence", &["/v1/var/"]),
-];
+/// The preconditions of writes, which a route must not ignore.
+const GUARDS: [&str; 2] = ["cas", "fence"];
 
 /// Parameters that decide whether a write happens, where, and which data it preserves.
 const WRITE_PARAMETERS: &[&str] = &[
@@ -48,8 +35,12 @@ const WRITE_PARAMETERS: &[&str] = &[
     "region",
 ];
 
-/// The parameters of a request, in order.
-pub(super) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+/// The parameters of a request.
+pub(super) struct Query<'a> {
+    pairs: Vec<(Cow<'a, str>, Cow<'a, str>)>,
+    /// The route whose handler has the request by now.
+    pub(super) route: Option<&'static Route>,
+}
 
 impl<'a> Query<'a> {
     /// Parses the query string, without the `?`.
@@ -72,7 +63,7 @@ impl<'a> Query<'a> {
                 _ => return Err(refusal(400, "invalid URL escape in query")),
             }
         }
-        Ok(Query(pairs))
+        Ok(Query { pairs, route: None })
     }
 
     /// The first value of a parameter.
@@ -97,12 +88,16 @@ impl<'a> Query<'a> {
 
     /// All values of a parameter, in order.
     pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(held, _)| held == name).map(|(_, value)| &**value)
+        debug_assert!(
+            self.route.is_none_or(|route| route.parameters().any(|it| it.trim_start_matches('!') == name)),
+            "the parameter {name} is not in the row of its route"
+        );
+        self.pairs.iter().filter(move |(held, _)| held == name).map(|(_, value)| &**value)
     }
 
-    /// The names of all parameters, in order.
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(name, _)| &**name)
+    /// The names and values of all parameters, in order.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pairs.iter().map(|(name, value)| (&**name, &**value))
     }
 
     /// Whether a parameter is present and not `0`, the convention for `pretty`.
@@ -125,13 +120,13 @@ impl<'a> Query<'a> {
     }
 
     /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is misspelled, or
-    /// is not supported on this path.
-    pub(super) fn check_write(&self, path: &str) -> Result<(), Refusal> {
-        if self.0.is_empty() {
+    /// is not among those of its route.
+    pub(super) fn check_write(&self, route: &Route) -> Result<(), Refusal> {
+        if self.pairs.is_empty() {
             return Ok(());
         }
         let wrong = |text: String| Err(refusal(400, &text));
-        for (held, _) in &self.0 {
+        for (held, _) in &self.pairs {
             if !WRITE_PARAMETERS.contains(&&**held)
                 && let Some(meant) = WRITE_PARAMETERS.iter().find(|name| resembles(held, name))
             {
@@ -141,14 +136,11 @@ impl<'a> Query<'a> {
         for name in WRITE_PARAMETERS {
             let mut values = self.all(name);
             let first = values.next();
-            let is_guard = GUARDS.iter().find(|(guard, _)| guard == name);
-            if values.any(|other| is_guard.is_some() || Some(other) != first) {
+            let is_guard = GUARDS.contains(name);
+            if values.any(|other| is_guard || Some(other) != first) {
                 return wrong(format!("{name} is there twice"));
             }
-            if let Some((_, taken_at)) = is_guard
-                && first.is_some()
-                && !taken_at.iter().any(|start| path.starts_with(start))
-            {
+            if is_guard && first.is_some() && !route.takes(name) {
                 return wrong(format!("{name} is not taken here: nothing was written"));
             }
         }

@@ -11,7 +11,7 @@ use crate::wire::msgpack::Msg;
 
 use super::query::Query;
 use super::reply::{Refusal, json_bytes_reply, refusal};
-use super::routes::PlanResult;
+use super::router::PlanResult;
 use super::{Plan, StreamBody};
 
 fn method(name: &str) -> Result<&'static StreamingMethod, Refusal> {

@@ -4,8 +4,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::wire::http::{HttpReply, HttpRequest};
 
-use super::reply::refusal;
-use super::routes::{PlanResult, RouteRequest};
+use super::reply::{INVALID_METHOD, refusal};
+use super::router::PlanResult;
+use super::routes::RouteRequest;
 use super::{HttpInfo, Plan};
 
 /// The UI's Content-Security-Policy: it may load its own files and call its own server.
@@ -53,7 +54,9 @@ pub(super) fn at_http_port(request: &HttpRequest) -> HttpRequest {
 
 /// Below `/ui/`.
 pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["GET", "HEAD"])?;
+    if !matches!(ask.method(), "GET" | "HEAD") {
+        return Err(refusal(405, INVALID_METHOD));
+    }
     let wanted = ask.request.path.strip_prefix("/ui/").unwrap_or_default();
     if wanted.starts_with("api/") && ask.info.is_below_consul {
         return Err(refusal(404, "no such route"));

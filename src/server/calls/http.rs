@@ -13,8 +13,6 @@ use crate::api::auth::access::is_valid_token;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
-use crate::api::kv::write::too_large;
-use crate::api::methods::FOREIGN;
 use crate::api::outcome::ReplyResult;
 use crate::api::service::agent_call::AgentRequest;
 use crate::api::{Method, http as paths};
@@ -27,9 +25,7 @@ use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
 use crate::state::State;
 use crate::wire::class::ErrorCode;
-use crate::wire::hcl;
 use crate::wire::http::{HttpReply, HttpRequest};
-use crate::wire::methods::{self};
 use crate::wire::patch::{Patch, patched};
 
 use crate::server::conns::http_cache::{CachedResponse, compress};
@@ -39,10 +35,6 @@ use crate::server::usage::Usage;
 use crate::server::usage::logged::RefusalKey;
 
 const JSON: &str = "application/json";
-
-/// Bytes of JSON that a variable may take for each byte of its items, and for everything else.
-const JSON_PER_ITEM_BYTE: usize = 16;
-const JSON_EXTRA_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of routes that are logged as not served.
 const UNSERVED_ROUTES_MAX: usize = 256;
@@ -103,7 +95,9 @@ impl StreamContext<'_> {
         if let Some((_, length)) = pending
             && !matches!(&plan, Plan::Reply(reply) if reply.status > 400)
         {
-            if let Some(text) = length.and_then(|length| self.excess_of(&plan, (&request.path, is_consul), length)) {
+            // A relay knows only the highest limit that its servers can have.
+            let most = if self.settings.is_relay() { VARIABLE_BYTES_MAX } else { self.settings.variables_max_bytes };
+            if let Some(text) = length.and_then(|length| paths::excess_of(&request, &self.http.info, length, most)) {
                 let reply = text_reply(413, &text);
                 self.count_without_call(conn, 0, &reply);
                 self.http_send(conn, reply, false);
@@ -179,31 +173,6 @@ impl StreamContext<'_> {
             self.outputs.log_cause_once(self.now, key, format_args!("remote_addr={peer} status={status}"));
         }
         self.outputs.usage.add_by_address(self.now, peer.ip(), "(http)", usage);
-    }
-
-    /// Returns the error for a body of `length` bytes, if its route can use none so large.
-    fn excess_of(&self, plan: &Plan, (path, is_consul): (&str, bool), length: usize) -> Option<String> {
-        let row = if let Plan::Call { method, .. } = plan { method.row() } else { &FOREIGN };
-        let has_values = is_consul && !["/v1/agent/", "/v1/session/", "/v1/acl/"].iter().any(|it| path.starts_with(it));
-        let limit = match () {
-            // JSON writes a line break or a quote of a policy's rules as two bytes.
-            _ if row.is(methods::ConsulAclWrite) => 2 * hcl::MAX_TEXT_BYTES + SMALL_BODY_BYTES,
-            _ if has_values => self.http.info.agent.max_value_bytes,
-            _ if is_consul => SMALL_BODY_BYTES,
-            _ if row.is(methods::KvApply) => self.http.info.agent.max_value_bytes,
-            _ if row.is(methods::VariablesApply) || row.is(methods::VariablesRenewLock) => {
-                // A relay knows only the highest limit that its servers can have.
-                let most =
-                    if self.settings.is_relay() { VARIABLE_BYTES_MAX } else { self.settings.variables_max_bytes };
-                JSON_EXTRA_BYTES + JSON_PER_ITEM_BYTE * most
-            }
-            _ => return None,
-        };
-        (length > limit).then(|| match () {
-            _ if row.is(methods::KvApply) => too_large("value", length, limit, &self.http.info.agent.name),
-            _ if has_values => too_large("request body", length, limit, &self.http.info.agent.name),
-            _ => format!("the request body is too large: {length} bytes, the limit is {limit}"),
-        })
     }
 
     /// Renders and sends a small reply. `shared` is true if other calls may wait for the same reply.

@@ -22,7 +22,7 @@ mod relay_commands;
 mod replays;
 mod restores;
 pub(super) mod rig;
-mod routes;
+pub(super) mod routes;
 mod sessions;
 mod stored_secrets;
 mod variables;

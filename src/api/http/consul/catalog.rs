@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::api::http::reply::{Refusal, refusal};
-use crate::api::http::routes::PlanResult;
+use crate::api::http::router::PlanResult;
 use crate::base::service::{CheckStatus, in_field};
 use crate::wire::body::agentless::{DeregisterRequest, RegisterRequest};
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
@@ -28,28 +27,19 @@ const FLAGS: [&str; 4] = ["DisableRedirects", "TLSSkipVerify", "TCPUseTLS", "GRP
 const TIMES: [&str; 3] = ["Interval", "Timeout", "DeregisterCriticalServiceAfter"];
 
 impl ConsulRequest<'_> {
-    /// Plans `catalog/register`.
     pub(super) fn catalog_register(&self) -> PlanResult {
-        self.only("PUT")?;
         let (registration, definitions) = parse(&self.request.body, registration)?;
         self.require_own_datacenter(&registration.datacenter)?;
         let arguments = RegisterRequest { definitions, registration, write: self.write() };
         self.call(methods::CatalogRegister, &arguments, ConsulRendering::True)
     }
 
-    /// Plans `catalog/deregister`.
     pub(super) fn catalog_deregister(&self) -> PlanResult {
-        self.only("PUT")?;
         let (datacenter, removal) = parse(&self.request.body, removal)?;
         self.require_own_datacenter(&datacenter)?;
         let has_own_token = !self.write_with_own_token().auth_token.is_empty();
         let arguments = DeregisterRequest { has_own_token, removal, write: self.write() };
         self.call(methods::CatalogDeregister, &arguments, ConsulRendering::True)
-    }
-
-    fn require_own_datacenter(&self, name: &str) -> Result<(), Refusal> {
-        let is_own = ["", &self.info.agent.datacenter, &self.info.region].contains(&name);
-        if is_own { Ok(()) } else { Err(refusal(500, "No path to datacenter")) }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
-use crate::api::http::routes::PlanResult;
+use crate::api::http::router::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
 use crate::wire::body::catalog::{CatalogRequest, RaftConfigurationRequest, view};
 use crate::wire::body::query::QueryOptions;
@@ -14,34 +14,17 @@ use crate::wire::msgpack::Msg;
 use super::{ConsulRendering, ConsulRequest};
 
 impl ConsulRequest<'_> {
-    /// Plans a request under `catalog` or `health`.
-    pub(super) fn catalog(&self, group: &str, rest: &str) -> PlanResult {
-        let (kind, name) = rest.split_once('/').unwrap_or((rest, ""));
-        let datacenter = &self.info.agent.datacenter;
-        let missing = |what: &str| Err(refusal(400, &format!("Missing {what}")));
-        let view = match (group, kind, name) {
-            ("catalog", "datacenters", "") => return self.constant(serde_json::json!([datacenter]).to_string()),
-            ("catalog", "services", "") => view::SERVICES,
-            ("catalog", "nodes", "") => view::NODES,
-            (_, "service", "") | ("health", "checks", "") => return missing("service name"),
-            (_, "node", "") | ("catalog", "node-services", "") => return missing("node name"),
-            ("health", "state", "") => return missing("check state"),
-            ("catalog", "service", _) => view::SERVICE,
-            ("catalog", "node", _) => view::NODE,
-            ("catalog", "node-services", _) => view::NODE_SERVICES,
-            ("health", "service", _) => view::SERVICE_HEALTH,
-            ("health", "checks", _) => view::SERVICE_CHECKS,
-            ("health", "node", _) => view::NODE_HEALTH,
-            ("health", "state", _) => view::CHECKS,
-            _ => return Err(self.not_served()),
-        };
-        self.only("GET")?;
-        self.view(view, name, self.read()?)
+    /// Plans a read under `catalog` or `health`.
+    pub(super) fn catalog(&self, view: &str) -> PlanResult {
+        self.view(view, self.name(), self.read()?)
+    }
+
+    pub(super) fn datacenters(&self) -> PlanResult {
+        self.constant(serde_json::json!([self.info.agent.datacenter]).to_string())
     }
 
     /// Plans `agent/members`, which does not block.
     pub(super) fn members(&self) -> PlanResult {
-        self.only("GET")?;
         if self.query.all("segment").any(|segment| !["", "_all"].contains(&segment)) {
             return Err(refusal(400, "network segments are not served: remove segment"));
         }
@@ -54,9 +37,7 @@ impl ConsulRequest<'_> {
         self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, allow_stale, ..query })
     }
 
-    /// Plans `operator/raft/configuration`.
     pub(super) fn raft_configuration(&self) -> PlanResult {
-        self.only("GET")?;
         let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
         self.call_with_body(
             methods::OperatorRaftGetConfiguration,
@@ -65,9 +46,7 @@ impl ConsulRequest<'_> {
         )
     }
 
-    /// Plans `operator/autopilot/health`.
     pub(super) fn autopilot_health(&self) -> PlanResult {
-        self.only("GET")?;
         let kind = ConsulRendering::Autopilot { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
         self.call_with_body(
             methods::OperatorServerHealth,
@@ -76,36 +55,28 @@ impl ConsulRequest<'_> {
         )
     }
 
-    /// Plans a read of network coordinates, of which there are none.
-    pub(super) fn coordinates(&self, rest: &str) -> PlanResult {
-        let datacenter = &self.info.agent.datacenter;
-        match rest.split_once('/').unwrap_or((rest, "")) {
-            // No service has this name, so the list is empty, and a blocking query waits.
-            ("nodes", "") => self.only("GET").and_then(|()| self.view(view::SERVICE_CHECKS, "", self.read()?)),
-            ("node", _) => self.only("GET").and(Err(refusal(404, "holdfast has no network coordinates"))),
-            ("datacenters", "") => self.constant(
-                serde_json::json!([{ "Datacenter": datacenter, "AreaID": "wan", "Coordinates": [] }]).to_string(),
-            ),
-            _ => Err(self.not_served()),
-        }
+    pub(super) fn datacenter_coordinates(&self) -> PlanResult {
+        let name = &self.info.agent.datacenter;
+        self.constant(serde_json::json!([{ "Datacenter": name, "AreaID": "wan", "Coordinates": [] }]).to_string())
     }
 
-    /// Plans a read of the catalog. `tag`, `passing` and `node-meta` apply to the views in which Consul 1.7.3 has them.
+    /// Plans a read of the catalog. `tag`, `passing` and `node-meta` apply only where the route has them.
     fn view(&self, view: &str, name: &str, query: QueryOptions) -> PlanResult {
         let values = |name| self.query.all(name).filter(|value| !value.is_empty());
         if let Some(name) = ["peer", "sameness-group"].into_iter().find(|name| values(name).next().is_some()) {
             return Err(refusal(400, &format!("other clusters are not served: remove {name}")));
         }
-        let takes_tags = matches!(view, view::SERVICE | view::SERVICE_HEALTH);
-        let takes_meta = !matches!(view, view::NODE | view::NODE_SERVICES | view::NODE_HEALTH | view::MEMBERS);
-        let pairs = values("node-meta").filter(|_| takes_meta).map(|pair| pair.split_once(':').unwrap_or((pair, "")));
+        let taken = |name: &'static str| {
+            self.query.pairs().filter(move |it| it.0 == name && !it.1.is_empty() && self.route.takes(name))
+        };
+        let pairs = taken("node-meta").map(|(_, pair)| pair.split_once(':').unwrap_or((pair, "")));
         let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {
             version: Vec::new(),
             view: view.to_owned(),
             name: name.to_owned(),
             instance: String::new(),
-            tags: values("tag").filter(|_| takes_tags).map(str::to_owned).collect(),
+            tags: taken("tag").map(|(_, tag)| tag.to_owned()).collect(),
             passing: view == view::SERVICE_HEALTH && self.switch("passing")?,
             datacenter: self.info.agent.datacenter.clone(),
             domain: String::new(),
@@ -122,7 +93,6 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn constant(&self, json: String) -> PlanResult {
-        self.only("GET")?;
         Ok(Plan::Reply(json_reply(200, json, self.query.has("pretty"))))
     }
 

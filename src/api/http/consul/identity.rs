@@ -9,7 +9,7 @@ use crate::api::ServerStatus;
 use crate::api::answer::nanos;
 use crate::api::http::Plan;
 use crate::api::http::reply::json_reply;
-use crate::api::http::routes::PlanResult;
+use crate::api::http::router::PlanResult;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::outcome::Redacted;
 use crate::api::service::agent_call::AgentCall;
@@ -96,7 +96,6 @@ impl ConsulRequest<'_> {
     ///
     /// A caller that is not on loopback gets them only after a call has shown its permission.
     pub(super) fn metrics(&self) -> PlanResult {
-        self.only("GET")?;
         let accepted = self.request.header("accept").unwrap_or_default().replace(' ', "");
         let is_scraper =
             ["application/openmetrics-text", "text/plain;version=0.0.4"].iter().any(|it| accepted.contains(it));
@@ -116,7 +115,6 @@ impl ConsulRequest<'_> {
     ///
     /// Nomad places a sidecar or a gateway only where `GRPCPort` is above 0.
     pub(super) fn agent_self(&self) -> PlanResult {
-        self.only("GET")?;
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
         let (id, datacenter, is_server) = (agent.id(), &agent.datacenter, agent.is_server());
         // Only a server knows who may read the metadata, and probes must not wait for one.

@@ -1,46 +1,34 @@
 //! Consul's routes that change an agent itself: by which machines join and leave, and get a default token.
 
 use crate::api::http::reply::refusal;
-use crate::api::http::routes::PlanResult;
+use crate::api::http::router::PlanResult;
 use crate::api::service::agent_call::AgentCall;
 use crate::base::secret::Token;
 use crate::wire::body::agentless::ForceLeaveRequest;
 use crate::wire::body::operator::RaftPeerRequest;
-use crate::wire::body::query::WriteRequest;
 use crate::wire::body::registration::TOKEN_BYTES_MAX;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
-use super::{ConsulRendering, ConsulRequest, registration, token_in};
+use super::{ConsulRendering, ConsulRequest, registration};
 
 const NO_AGENT: &str = "this process has no node agent; remove a server with \"holdfast leave\" or operator/raft/peer";
 
 impl ConsulRequest<'_> {
-    /// Returns the options of a write with only the token that the caller has sent.
-    pub(super) fn write_with_own_token(&self) -> WriteRequest {
-        WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() }
-    }
-
-    /// Plans `agent/join/ADDRESS`.
-    pub(super) fn join(&self, address: &str) -> PlanResult {
-        self.only("PUT")?;
+    pub(super) fn join(&self) -> PlanResult {
         if self.switch("wan")? {
             return Err(refusal(501, "other datacenters are not served: remove wan"));
         }
         let wrong = || refusal(400, "the address to join must be a host name or an IP address, with or without a port");
-        let address = self.info.agent.join_ports.server_address(address).ok_or_else(wrong)?;
+        let address = self.info.agent.join_ports.server_address(self.name()).ok_or_else(wrong)?;
         self.call_about_agent(AgentCall::Join(address))
     }
 
-    /// Plans `agent/leave`.
     pub(super) fn leave(&self) -> PlanResult {
-        self.only("PUT")?;
         self.call_about_agent(AgentCall::Leave)
     }
 
-    /// Plans `agent/token/default`.
     pub(super) fn set_default_token(&self) -> PlanResult {
-        self.only("PUT")?;
         let token = registration::parse(&self.request.body, |object| object.text("Token"))?;
         if token.len() >= TOKEN_BYTES_MAX || token.contains(char::is_control) {
             return Err(refusal(400, &format!("Token must be one line of less than {TOKEN_BYTES_MAX} bytes")));
@@ -59,18 +47,15 @@ impl ConsulRequest<'_> {
     }
 
     /// Plans `agent/force-leave/NODE`. The node is always pruned.
-    pub(super) fn force_leave(&self, node: &str) -> PlanResult {
-        self.only("PUT")?;
-        if node.is_empty() {
+    pub(super) fn force_leave(&self) -> PlanResult {
+        if self.name().is_empty() {
             return Err(refusal(400, "Missing node name"));
         }
-        let arguments = ForceLeaveRequest { node: node.to_owned(), write: self.write_with_own_token() };
+        let arguments = ForceLeaveRequest { node: self.name().to_owned(), write: self.write_with_own_token() };
         self.call(methods::NodeForceLeave, &arguments, ConsulRendering::Empty)
     }
 
-    /// Plans `operator/raft/peer`.
     pub(super) fn remove_peer(&self) -> PlanResult {
-        self.only("DELETE")?;
         if !(self.info.visitors.acl_enabled || self.info.agent.is_open || self.info.is_loopback) {
             return Err(refusal(403, "Permission denied: without ACLs, this call is taken only over loopback"));
         }

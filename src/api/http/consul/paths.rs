@@ -6,7 +6,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::api::http::HttpInfo;
-use crate::api::http::reply::text_reply;
+use crate::api::http::reply::{Refusal, refusal, text_reply};
 use crate::api::http::routes::cleaned;
 use crate::wire::body::kv::KvRedirect;
 use crate::wire::http::{HttpReply, HttpRequest};
@@ -37,14 +37,18 @@ pub(super) fn moved(location: String) -> HttpReply {
     reply.with_headers([("Location", location)])
 }
 
-/// Redirects a read whose route is unclean.
-pub(super) fn redirect_route(request: &HttpRequest) -> Option<HttpReply> {
-    let path = cleaned(&request.path).filter(|path| request.method == "GET" && path.starts_with("/v1/"))?;
-    Some(moved(with_query(path, &request.query)))
+/// Refuses a path that has no route. A read is redirected if its path is unclean.
+pub(super) fn not_served(HttpRequest { method, path, query, .. }: &HttpRequest) -> Refusal {
+    if let Some(clean) = cleaned(path).filter(|clean| method == "GET" && clean.starts_with("/v1/")) {
+        return moved(with_query(clean, query)).into();
+    }
+    let served = "holdfast-consul(7) and holdfast-catalog(7) list the routes of this port";
+    let feature = feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();
+    refusal(501, &format!("not served by holdfast: {method} {path}{feature}; {served}"))
 }
 
 /// Names the feature of Consul to which a path that is not served belongs.
-pub(super) fn feature_of(path: &str) -> Option<&'static str> {
+fn feature_of(path: &str) -> Option<&'static str> {
     let mut words = path.strip_prefix("/v1/")?.split('/');
     Some(match (words.next()?, words.next().unwrap_or_default()) {
         ("connect" | "config" | "discovery-chain", _)

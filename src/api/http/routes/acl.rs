@@ -15,41 +15,12 @@ use crate::wire::body::node::go_zero_time;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::methods::{self};
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, refusal};
+use crate::api::http::reply::refusal;
 use crate::api::http::shapes;
 
-/// Below `/v1/acl`.
-pub(super) static ACL: &[Route] = &[
-    Route { pattern: "bootstrap", plan: bootstrap },
-    Route { pattern: "policies", plan: policies },
-    // ACL.ListPolicies already limits its result to the caller's policies, except for management tokens.
-    Route { pattern: "policy/self", plan: policies },
-    Route { pattern: "policy/*", plan: policy },
-    Route { pattern: "tokens", plan: tokens },
-    Route { pattern: "token", plan: put_token },
-    Route { pattern: "token/self", plan: |ask| ask.get(methods::AclWhoAmI, Rendering::Caller) },
-    Route { pattern: "token/onetime", plan: one_time_token },
-    Route { pattern: "token/onetime/exchange", plan: exchange },
-    Route { pattern: "token/*", plan: token },
-    Route { pattern: "roles", plan: |ask| ask.get(methods::AclListRoles, Rendering::List("ACLRoles")) },
-    Route { pattern: "role", plan: put_role },
-    Route { pattern: "role/name/:", plan: role_by_name },
-    Route { pattern: "role/*", plan: role },
-    Route { pattern: "identity/client-introduction-token", plan: introduction },
-];
-
-/// Below `/v1/namespaces`.
-pub(super) static NAMESPACES: &[Route] =
-    &[Route { pattern: "", plan: |ask| ask.get(methods::ListNamespaces, Rendering::List("Namespaces")) }];
-
-/// Below `/v1/namespace`.
-pub(in crate::api::http) static NAMESPACE: &[Route] =
-    &[Route { pattern: "", plan: put_namespace }, Route { pattern: "*", plan: namespace }];
-
-fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     let mut arguments = AclBootstrapRequest::default();
     if !ask.request.body.is_empty() {
         arguments = ask.body_or(methods::AclBootstrap, "failed to decode request body: ", shapes::BOOTSTRAP)?;
@@ -58,12 +29,12 @@ fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::AclBootstrap, &arguments, Rendering::TokenWritten)
 }
 
-fn policies(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn policies(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get(methods::AclListPolicies, Rendering::List("Policies"))
 }
 
-fn policy(ask: &RouteRequest<'_>) -> PlanResult {
-    let name = ask.required_name("Missing Policy Name")?.to_owned();
+pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
+    let name = ask.part(0).to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Policy", "ACL policy not found");
@@ -75,16 +46,14 @@ fn policy(ask: &RouteRequest<'_>) -> PlanResult {
             let arguments = AclPolicyUpsertRequest { policies: vec![policy], write: ask.write() };
             ask.call(methods::AclUpsertPolicies, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        "DELETE" => {
+        _ => {
             let arguments = AclPolicyDeleteRequest { names: vec![name], write: ask.write() };
             ask.call(methods::AclDeletePolicies, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn tokens(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn tokens(ask: &RouteRequest<'_>) -> PlanResult {
     let global_only = ask.query.bool("global").unwrap_or(None).unwrap_or(false);
     ask.call(
         methods::AclListTokens,
@@ -93,8 +62,7 @@ fn tokens(ask: &RouteRequest<'_>) -> PlanResult {
     )
 }
 
-fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
     let mut token: AclToken = ask.body(methods::AclUpsertTokens, shapes::TOKEN)?;
     ask.check_name("ACL token accessor", &token.accessor_id)?;
     if token.create_time.0.is_empty() {
@@ -106,37 +74,33 @@ fn put_token(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::AclUpsertTokens, &arguments, Rendering::TokenWritten)
 }
 
-fn token(ask: &RouteRequest<'_>) -> PlanResult {
-    let accessor_id = ask.required_name("Missing Token Accessor")?.to_owned();
+pub(super) fn token(ask: &RouteRequest<'_>) -> PlanResult {
+    let accessor_id = ask.part(0).to_owned();
     match ask.method() {
         "GET" => {
             let arguments = AclTokenSpecificRequest { accessor_id, query: ask.read()? };
             ask.call(methods::AclGetToken, &arguments, Rendering::Token)
         }
         "PUT" | "POST" => put_token(ask),
-        "DELETE" => {
+        _ => {
             let arguments = AclTokenDeleteRequest { accessor_ids: vec![accessor_id], write: ask.write() };
             ask.call(methods::AclDeleteTokens, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn one_time_token(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn one_time_token(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments = WriteOnly { write: ask.write() };
     ask.call(methods::AclUpsertOneTimeToken, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn exchange(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn exchange(ask: &RouteRequest<'_>) -> PlanResult {
     let mut arguments: OneTimeTokenExchangeRequest = ask.body(methods::AclExchangeOneTimeToken, shapes::EXCHANGE)?;
     arguments.write = ask.write();
     ask.call(methods::AclExchangeOneTimeToken, &arguments, Rendering::Exchanged)
 }
 
-fn put_role(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn put_role(ask: &RouteRequest<'_>) -> PlanResult {
     let role: AclRole = ask.body(methods::AclUpsertRoles, shapes::ROLE)?;
     ask.check_name("ACL role ID", &role.id)?;
     let arguments = AclRoleUpsertRequest { roles: vec![role], allow_missing_policies: false, write: ask.write() };
@@ -145,8 +109,7 @@ fn put_role(ask: &RouteRequest<'_>) -> PlanResult {
 
 const ROLE: Rendering = Rendering::Item("ACLRole", "ACL role not found");
 
-fn role_by_name(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn role_by_name(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(
         methods::AclGetRoleByName,
         &AclRoleByNameRequest { name: ask.part(0).to_owned(), query: ask.read()? },
@@ -154,53 +117,50 @@ fn role_by_name(ask: &RouteRequest<'_>) -> PlanResult {
     )
 }
 
-fn role(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn role(ask: &RouteRequest<'_>) -> PlanResult {
     let id = ask.part(0).to_owned();
-    match id.as_str() {
-        "" => return Err(refusal(400, "missing ACL role ID")),
-        "name/" => return Err(refusal(400, "missing ACL role name")),
-        id if id.contains('/') => return Err(refusal(400, "invalid URI")),
-        _ => {}
+    if id.contains('/') {
+        return malformed_role(ask);
     }
     match ask.method() {
         "GET" => ask.call(methods::AclGetRoleById, &AclRoleByIdRequest { id, query: ask.read()? }, ROLE),
         "PUT" | "POST" => put_role(ask),
-        "DELETE" => {
+        _ => {
             let arguments = AclRoleDeleteRequest { ids: vec![id], write: ask.write() };
             ask.call(methods::AclDeleteRolesById, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn malformed_role(ask: &RouteRequest<'_>) -> PlanResult {
+    Err(refusal(400, if ask.parts[..] == ["name", ""] { "missing ACL role name" } else { "invalid URI" }))
+}
+
+pub(super) fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
     let mut arguments: IntroductionTokenRequest =
         ask.body(methods::AclCreateClientIntroductionToken, shapes::INTRODUCTION)?;
     arguments.write = ask.write();
     ask.call(methods::AclCreateClientIntroductionToken, &arguments, Rendering::Only(&["JWT"]))
 }
 
-fn put_namespace(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn put_namespace(ask: &RouteRequest<'_>) -> PlanResult {
     let namespace: Namespace = ask.body(methods::UpsertNamespaces, shapes::NAMESPACE)?;
     ask.check_name("Namespace name", &namespace.name)?;
     let arguments = NamespaceUpsertRequest { namespaces: vec![namespace], write: ask.write() };
     ask.call(methods::UpsertNamespaces, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
-fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
-    let name = ask.required_name("Missing Namespace Name")?.to_owned();
+pub(super) fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
+    let name = ask.part(0).to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Namespace", "Namespace not found");
             ask.call(methods::GetNamespace, &NamespaceSpecificRequest { name, query: ask.read()? }, shown)
         }
         "PUT" | "POST" => put_namespace(ask),
-        "DELETE" => {
+        _ => {
             let arguments = NamespaceDeleteRequest { namespaces: vec![name], write: ask.write() };
             ask.call(methods::DeleteNamespaces, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }

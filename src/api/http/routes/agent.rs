@@ -12,62 +12,29 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::query::parse_int;
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, Refusal, json_reply, refusal};
+use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::shapes::HostRequest;
-use crate::api::http::{Plan, StreamBody};
+use crate::api::http::{Plan, StreamBody, not_served};
 
-/// Below `/v1/status`.
-pub(super) static STATUS: &[Route] = &[
-    Route { pattern: "leader", plan: |ask| ask.get(methods::StatusLeader, Rendering::Whole(MetaHeaders::None)) },
-    Route { pattern: "peers", plan: |ask| ask.get(methods::StatusPeers, Rendering::Strings) },
-];
+/// Answers with an empty list, since holdfast has no scheduler workers.
+pub(super) fn schedulers(ask: &RouteRequest<'_>) -> PlanResult {
+    Ok(Plan::Reply(json_reply(200, r#"{"server_id":"","schedulers":[]}"#.to_owned(), ask.view.pretty)))
+}
 
-/// Below `/v1/regions`.
-pub(super) static REGIONS: &[Route] =
-    &[Route { pattern: "", plan: |ask| ask.get(methods::RegionList, Rendering::Strings) }];
-
-/// Below `/v1/metrics`.
-pub(super) static METRICS: &[Route] = &[Route { pattern: "", plan: metrics }];
-
-/// Below `/v1/event`.
-pub(super) static EVENT: &[Route] = &[Route { pattern: "stream", plan: events }];
-
-/// Below `/v1/agent`.
-pub(super) static AGENT: &[Route] = &[
-    Route { pattern: "health", plan: health },
-    Route { pattern: "members", plan: |ask| ask.get(methods::StatusMembers, Rendering::Members) },
-    Route { pattern: "self", plan: agent_self },
-    Route { pattern: "servers", plan: servers },
-    Route { pattern: "join", plan: join },
-    Route { pattern: "force-leave", plan: force_leave },
-    Route { pattern: "reload", plan: reload },
-    Route { pattern: "host", plan: host },
-    Route { pattern: "monitor", plan: monitor },
-    Route { pattern: "schedulers", plan: |ask| no_workers(ask, "{\"server_id\":\"\",\"schedulers\":[]}") },
-    Route {
-        pattern: "schedulers/config",
-        plan: |ask| no_workers(ask, "{\"server_id\":\"\",\"num_schedulers\":0,\"enabled_schedulers\":[]}"),
-    },
-];
-
-/// Answers with the fixed JSON `none`, since holdfast has no scheduler workers.
-fn no_workers(ask: &RouteRequest<'_>, none: &str) -> PlanResult {
-    ask.not_for_nomad()?;
-    ask.only_read_here()?;
-    Ok(Plan::Reply(json_reply(200, none.to_owned(), ask.view.pretty)))
+pub(super) fn scheduler_config(ask: &RouteRequest<'_>) -> PlanResult {
+    let json = r#"{"server_id":"","num_schedulers":0,"enabled_schedulers":[]}"#;
+    Ok(Plan::Reply(json_reply(200, json.to_owned(), ask.view.pretty)))
 }
 
 /// Answers the readiness probe, which fails while this server is unavailable.
 pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["GET", "HEAD"])?;
     ask.call(methods::HoldfastHealth, &GenericRequest { query: ask.local()? }, Rendering::Ready)
 }
 
-fn health(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn health(ask: &RouteRequest<'_>) -> PlanResult {
     let is_requested = |role: &str| ask.query.all("type").any(|value| value == role);
     let (server, client) = (is_requested("server"), is_requested("client"));
     if client && !server {
@@ -78,21 +45,11 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::HoldfastHealth, &GenericRequest { query }, Rendering::Health { client })
 }
 
-fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::AgentSelf, &GenericRequest { query: ask.local()? }, Rendering::AgentSelf)
 }
 
-/// Refuses `/v1/agent/servers`: only client agents keep a server list.
-fn servers(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.not_for_nomad()?;
-    ask.only(&["GET", "PUT", "POST"])?;
-    Err(refusal(501, INVALID_METHOD))
-}
-
-fn join(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.not_for_nomad()?;
-    ask.put_only()?;
+pub(super) fn join(ask: &RouteRequest<'_>) -> PlanResult {
     if !ask.query.has("address") {
         return Err(refusal(400, "missing address to join"));
     }
@@ -100,9 +57,7 @@ fn join(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::HoldfastJoin, &request, Rendering::Whole(MetaHeaders::None))
 }
 
-fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.not_for_nomad()?;
-    ask.put_only()?;
+pub(super) fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.query.non_empty("node").is_none() {
         return Err(refusal(400, "missing node to force leave"));
     }
@@ -111,31 +66,27 @@ fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::ForceLeave, &request, Rendering::Empty(MetaHeaders::None))
 }
 
-fn reload(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::HoldfastReload, &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
 }
 
 /// Requests the host information of a node or of a Nomad server.
-fn host(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn host(ask: &RouteRequest<'_>) -> PlanResult {
     let (node_id, server_id) = (ask.query.text("node_id"), ask.query.text("server_id"));
-    if node_id.is_empty() && server_id.is_empty() {
+    if node_id.is_empty() && server_id.is_empty() && ask.info.fronts_nomad {
         // The request is about the local host, but an arbitrary server would answer it.
-        ask.not_for_nomad()?;
+        return Err(not_served(ask.request, ask.info).into());
     }
     let arguments = HostRequest { node_id, server_id, query: ask.read()? };
     ask.call_with_body(served(methods::AgentHost), arguments.to_bytes(), Rendering::Whole(MetaHeaders::None))
 }
 
-fn metrics(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn metrics(ask: &RouteRequest<'_>) -> PlanResult {
     let prometheus = ask.query.get("format") == Some("prometheus");
     Ok(Plan::Metrics { prometheus, pretty: ask.view.pretty })
 }
 
-fn events(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn events(ask: &RouteRequest<'_>) -> PlanResult {
     let index = parse_int(ask.query.non_empty("index").unwrap_or("0"))
         .map_err(|error| refusal(400, &format!("Unable to parse index: {error}")))?;
     let mut topics: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -157,8 +108,7 @@ fn events(ask: &RouteRequest<'_>) -> PlanResult {
     ask.stream(methods::EventStream, &arguments, StreamBody::Events)
 }
 
-fn monitor(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn monitor(ask: &RouteRequest<'_>) -> PlanResult {
     let level = ask.query.non_empty("log_level").unwrap_or("INFO");
     if !["trace", "debug", "info", "warn", "error"].contains(&level.trim().to_ascii_lowercase().as_str()) {
         return Err(refusal(400, &format!("Unknown log level: {level}")));

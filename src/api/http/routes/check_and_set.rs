@@ -17,12 +17,10 @@ use crate::api::http::shapes;
 
 const EMPTY: Rendering = Rendering::Empty(MetaHeaders::Write);
 
-/// `/v1/holdfast/policy/:name`.
 pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() == "DELETE" {
         return call(ask, methods::PolicyDeleteCas, "Names", &ask.part(0).to_owned(), EMPTY);
     }
-    ask.put_only()?;
     let policy: AclPolicy = ask.body(methods::PolicyCas, shapes::POLICY)?;
     ask.check_name("ACL policy name", &policy.name)?;
     call(ask, methods::PolicyCas, "Policies", &policy, EMPTY)
@@ -31,21 +29,18 @@ pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
 /// `/v1/holdfast/role`, which creates a role, and `/v1/holdfast/role/:id`.
 pub(super) fn role(ask: &RouteRequest<'_>) -> PlanResult {
     let id = ask.part(0).to_owned();
-    if ask.method() == "DELETE" && !id.is_empty() {
+    if ask.method() == "DELETE" {
         return call(ask, methods::RoleDeleteCas, "ACLRoleIDs", &id, EMPTY);
     }
-    ask.put_only()?;
     let role: AclRole = ask.body(methods::RoleCas, shapes::ROLE)?;
     ask.check_name("ACL role ID", &role.id)?;
     call(ask, methods::RoleCas, "ACLRoles", &role, Rendering::First("ACLRoles"))
 }
 
-/// `/v1/holdfast/namespace/:name`.
 pub(super) fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() == "DELETE" {
         return call(ask, methods::NamespaceDeleteCas, "Namespaces", &ask.part(0).to_owned(), EMPTY);
     }
-    ask.put_only()?;
     let namespace: Namespace = ask.body(methods::NamespaceCas, shapes::NAMESPACE)?;
     ask.check_name("Namespace name", &namespace.name)?;
     call(ask, methods::NamespaceCas, "Namespaces", &namespace, EMPTY)

@@ -13,23 +13,14 @@ use crate::api::http::reply::{Refusal, refusal};
 
 /// GET `/v1/holdfast/consul/keys`: the names under `prefix`, each cut after `separator`.
 pub(super) fn keys(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
     let separator = ask.query.text("separator");
     let arguments = KvListRequest { keys_only: true, separator, redirect: None, query: ask.read()? };
     ask.call(methods::KvList, &arguments, Rendering::List("Keys"))
 }
 
-/// `/v1/holdfast/consul/key`.
-pub(super) fn key(ask: &RouteRequest<'_>) -> PlanResult {
-    match ask.method() {
-        "PUT" | "POST" => write_key(ask, KvVerb::Cas),
-        "DELETE" => write_key(ask, KvVerb::DeleteCas),
-        _ => read_key(ask),
-    }
-}
-
 /// Plans a check-and-set of `key`. The body of a PUT is the value.
-fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
+pub(super) fn write_key(ask: &RouteRequest<'_>) -> PlanResult {
+    let verb = if ask.method() == "DELETE" { KvVerb::DeleteCas } else { KvVerb::Cas };
     // A caller must not take `Applied` for a lock that it never got.
     if let Some(name) = ["acquire", "release", "recurse"].into_iter().find(|name| ask.query.has(name)) {
         return Err(refusal(400, &format!("{name} is taken only at the Consul port")));
@@ -56,20 +47,12 @@ fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
 }
 
 /// Plans the read of a list with the entry of `key`, which is empty if there is none.
-fn read_key(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn read_key(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments = KvReadRequest { key: ask.query.text("key"), query: ask.read()?, ..KvReadRequest::default() };
     ask.call(methods::KvRead, &arguments, Rendering::List("Entries"))
 }
 
-/// GET `/v1/holdfast/consul/sessions`.
-pub(super) fn sessions(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get(methods::KvSessionList, Rendering::List("Sessions"))
-}
-
-/// DELETE `/v1/holdfast/consul/session/:id`.
 pub(super) fn destroy_session(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["DELETE"])?;
     let arguments = KvSessionRequest { id: ask.part(0).to_owned(), write: ask.write() };
     ask.call(methods::KvSessionDestroy, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -8,7 +8,6 @@ use crate::api::http::render::{MetaHeaders, Rendering};
 
 /// DELETE `/v1/holdfast/enrolment/:id` and `/v1/holdfast/join-token/:id`, which call `method`.
 pub(super) fn revoke(ask: &RouteRequest<'_>, method: impl Served<Request = RevokeRequest>) -> PlanResult {
-    ask.only(&["DELETE"])?;
     let arguments = RevokeRequest { id: ask.part(0).to_owned(), write: ask.write() };
     ask.call(method, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -5,38 +5,13 @@
 
 use crate::api::methods::Served;
 use crate::api::{Method, served};
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::query::QueryOptions;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 use crate::wire_structs;
 
-use super::{PlanResult, Route, RouteRequest};
-use crate::api::http::not_served;
+use super::{PlanResult, RouteRequest};
 use crate::api::http::render::Rendering;
-use crate::api::http::reply::Refusal;
-
-/// Below `/v1/jobs`.
-pub(super) static JOBS: &[Route] = &[Route { pattern: "", plan: jobs }];
-
-/// Below `/v1/allocations`.
-pub(super) static ALLOCATIONS: &[Route] = &[Route { pattern: "", plan: allocations }];
-
-/// Below `/v1/evaluations`.
-pub(super) static EVALUATIONS: &[Route] = &[Route { pattern: "", plan: evaluations }];
-
-/// Below `/v1/deployments`.
-pub(super) static DEPLOYMENTS: &[Route] =
-    &[Route { pattern: "", plan: |ask| plain_list(ask, methods::DeploymentList, "Deployments") }];
-
-/// Below `/v1/volumes`.
-pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
-
-/// Below `/v1/plugins`.
-pub(super) static PLUGINS: &[Route] =
-    &[Route { pattern: "", plan: |ask| plain_list(ask, methods::CsiPluginList, "Plugins") }];
-
-/// Below `/v1/scaling`.
-pub(super) static SCALING: &[Route] = &[Route { pattern: "policies", plan: scaling_policies }];
 
 wire_structs! {
     /// The optional fields of a listed job.
@@ -93,42 +68,20 @@ wire_structs! {
     }
 }
 
-/// Returns the query options of a list. Any method but GET gets 501, since Nomad accepts writes on these paths.
-fn options(ask: &RouteRequest<'_>) -> Result<QueryOptions, Refusal> {
-    if ask.method() == "GET" { ask.read() } else { Err(not_served(ask.request, ask.info).into()) }
-}
-
 /// Plans a list whose arguments have fields that only a Nomad server reads.
 fn list(ask: &RouteRequest<'_>, method: &'static Method, arguments: &impl Msg, field: &'static str) -> PlanResult {
     ask.call_with_body(method, arguments.to_bytes(), Rendering::List(field))
 }
 
-fn plain_list(
-    ask: &RouteRequest<'_>,
-    method: impl Served<Request = GenericRequest>,
-    field: &'static str,
-) -> PlanResult {
-    ask.call(method, &GenericRequest { query: options(ask)? }, Rendering::List(field))
-}
-
-fn jobs(ask: &RouteRequest<'_>) -> PlanResult {
-    job_list(ask, methods::JobList, options(ask)?)
-}
-
-/// GET `/v1/node/pool/:name/jobs`.
-pub(super) fn of_pool(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    job_list(ask, methods::NodePoolListJobs, ask.read()?)
-}
-
-fn job_list(ask: &RouteRequest<'_>, method: impl Served, query: QueryOptions) -> PlanResult {
+pub(super) fn job_list(ask: &RouteRequest<'_>, method: impl Served) -> PlanResult {
+    let query = ask.read()?;
     let fields = JobFields { meta: ask.selects("meta")?.unwrap_or(false) };
     let arguments = JobListRequest { name: ask.part(0).to_owned(), fields, query };
     list(ask, served(method), &arguments, "Jobs")
 }
 
-fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
-    let query = options(ask)?;
+pub(super) fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
+    let query = ask.read()?;
     let fields = AllocFields {
         resources: ask.selects("resources")?.unwrap_or(false),
         task_states: ask.selects("task_states")?.unwrap_or(true),
@@ -136,19 +89,18 @@ fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
     list(ask, served(methods::AllocList), &AllocListRequest { fields, query }, "Allocations")
 }
 
-fn evaluations(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn evaluations(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments =
-        EvalListRequest { job: ask.query.text("job"), status: ask.query.text("status"), query: options(ask)? };
+        EvalListRequest { job: ask.query.text("job"), status: ask.query.text("status"), query: ask.read()? };
     list(ask, served(methods::EvalList), &arguments, "Evaluations")
 }
 
-fn scaling_policies(ask: &RouteRequest<'_>) -> PlanResult {
-    let arguments =
-        ScalingListRequest { job: ask.query.text("job"), kind: ask.query.text("type"), query: options(ask)? };
+pub(super) fn scaling_policies(ask: &RouteRequest<'_>) -> PlanResult {
+    let arguments = ScalingListRequest { job: ask.query.text("job"), kind: ask.query.text("type"), query: ask.read()? };
     list(ask, served(methods::ScalingListPolicies), &arguments, "Policies")
 }
 
-fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
     let method = if ask.query.get("type") == Some("host") {
         served(methods::HostVolumeList)
     } else {
@@ -158,7 +110,7 @@ fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
         node_id: ask.query.text("node_id"),
         node_pool: ask.query.text("node_pool"),
         plugin_id: ask.query.text("plugin_id"),
-        query: options(ask)?,
+        query: ask.read()?,
     };
     list(ask, method, &arguments, "Volumes")
 }

@@ -1,15 +1,10 @@
-//! The route table: one row per path, grouped by the first segment after `/v1`.
-//!
-//! A pattern describes the path after the group's segment. It consists of literal segments, `:` for any one segment,
-//! and `*` for the rest, which may be empty. The empty pattern matches the group's segment alone. The first matching
-//! row wins. Source: Nomad `command/agent/http.go`, `registerHandlers`.
+//! The ordinary HTTP port: its table of routes, their handlers by subject, and the request that these get.
 
 mod acl;
 mod agent;
 mod check_and_set;
 mod consul;
 mod enrolments;
-mod holdfast;
 mod jobs;
 mod nearest;
 mod nodes;
@@ -18,16 +13,15 @@ mod root;
 mod search;
 mod services;
 mod sessions;
+pub(super) mod table;
 mod vars;
 
 use std::borrow::Cow;
-
-use smallvec::SmallVec;
+use std::sync::LazyLock;
 
 use crate::api::auth::access::AS_CATALOG;
 use crate::api::methods::Served;
 use crate::api::{self, Method, UnknownMethod, served};
-use crate::base::ascii::split_at_byte;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
@@ -40,60 +34,17 @@ use super::arguments::ReadOptions;
 use super::body::{self, Fields};
 use super::query::Query;
 use super::render::Rendering;
-use super::reply::{INVALID_METHOD, Refusal, refusal};
-use super::{HttpInfo, Plan, RenderOptions, SessionFields, StreamBody, not_served};
+use super::reply::{Refusal, refusal};
+use super::router::{Found, Parts, PlanResult, ROOT, Router, split};
+use super::{HttpInfo, Plan, RenderOptions, SessionFields, StreamBody};
 
 /// Bytes that are reserved for the arguments of a call, beside those of the request's body.
 const USUAL_ARGUMENT_BYTES: usize = 256;
 
-/// A route's plan for a request, or the response that refuses it.
-pub(super) type PlanResult = Result<Plan, Refusal>;
+pub(super) type Handler = fn(&RouteRequest<'_>) -> PlanResult;
 
-/// The values of a pattern's `:` and `*`.
-pub(super) type Parts<T> = SmallVec<T, 2>;
-
-/// A route.
-pub(super) struct Route {
-    /// The path pattern; the module documentation gives the syntax.
-    pub(super) pattern: &'static str,
-    /// Builds the plan for a matching request.
-    pub(super) plan: fn(&RouteRequest<'_>) -> PlanResult,
-}
-
-/// The routes under one segment after `/v1`.
-struct RouteGroup {
-    segment: &'static str,
-    paths: &'static [Route],
-}
-
-/// All route groups, the most frequently requested first.
-static GROUPS: &[RouteGroup] = &[
-    RouteGroup { segment: "var", paths: vars::VAR },
-    RouteGroup { segment: "vars", paths: vars::VARS },
-    RouteGroup { segment: "node", paths: nodes::NODE },
-    RouteGroup { segment: "nodes", paths: nodes::NODES },
-    RouteGroup { segment: "client", paths: nodes::CLIENT },
-    RouteGroup { segment: "status", paths: agent::STATUS },
-    RouteGroup { segment: "agent", paths: agent::AGENT },
-    RouteGroup { segment: "regions", paths: agent::REGIONS },
-    RouteGroup { segment: "metrics", paths: agent::METRICS },
-    RouteGroup { segment: "event", paths: agent::EVENT },
-    RouteGroup { segment: "acl", paths: acl::ACL },
-    RouteGroup { segment: "namespace", paths: acl::NAMESPACE },
-    RouteGroup { segment: "namespaces", paths: acl::NAMESPACES },
-    RouteGroup { segment: "operator", paths: operator::OPERATOR },
-    RouteGroup { segment: "system", paths: operator::SYSTEM },
-    RouteGroup { segment: "search", paths: search::SEARCH },
-    RouteGroup { segment: "jobs", paths: jobs::JOBS },
-    RouteGroup { segment: "allocations", paths: jobs::ALLOCATIONS },
-    RouteGroup { segment: "evaluations", paths: jobs::EVALUATIONS },
-    RouteGroup { segment: "deployments", paths: jobs::DEPLOYMENTS },
-    RouteGroup { segment: "service", paths: services::SERVICE },
-    RouteGroup { segment: "services", paths: services::SERVICES },
-    RouteGroup { segment: "volumes", paths: jobs::VOLUMES },
-    RouteGroup { segment: "plugins", paths: jobs::PLUGINS },
-    RouteGroup { segment: "scaling", paths: jobs::SCALING },
-];
+static API: LazyLock<Router<Handler>> = LazyLock::new(|| Router::new(table::ROWS, table::wrong_verb));
+static PAGES: LazyLock<Router<Handler>> = LazyLock::new(|| Router::new(table::PAGES, table::wrong_verb));
 
 /// Segments after `/v1` that Nomad serves and holdfast does not.
 const NOMAD_ONLY: &[&str] = &[
@@ -113,83 +64,18 @@ const NOMAD_ONLY: &[&str] = &[
     "volume",
 ];
 
-/// All patterns, with the segments before them.
-pub(super) fn patterns() -> Vec<String> {
-    let holdfast = RouteGroup { segment: "holdfast", paths: holdfast::HOLDFAST };
-    let groups = GROUPS.iter().chain([&holdfast]).flat_map(|group| {
-        group.paths.iter().map(move |path| match path.pattern {
-            "" => format!("/v1/{}", group.segment),
-            pattern => format!("/v1/{}/{pattern}", group.segment),
-        })
-    });
-    groups.chain(root::ROOT.iter().map(|path| format!("/{}", path.pattern))).collect()
+/// Looks a request up. The parts of its path are still percent-encoded.
+pub(super) fn find(HttpRequest { method, path, .. }: &HttpRequest) -> Option<Found<'_, Handler>> {
+    // `/v1/nodes/` is `/v1/nodes`.
+    let found = API.find(method, split(path)).or_else(|| API.find(method, split(path.strip_suffix('/')?)));
+    // The page reads its path itself.
+    found.or_else(|| PAGES.find(method, split(path)).map(|found| Found { parts: Parts::new(), ..found }))
 }
 
-/// The result of a route lookup.
-pub(super) enum RouteMatch<'p> {
-    /// The matching route, and the values of its `:` and `*`, still percent-encoded.
-    Here(&'static Route, Parts<&'p str>),
-    /// A path that Nomad serves and holdfast does not.
-    NotServed,
-    /// An unknown path.
-    Nothing,
-}
-
-/// Looks a path up.
-pub(super) fn find(path: &str) -> RouteMatch<'_> {
-    let Some(below) = path.strip_prefix("/v1/") else {
-        return match row(root::ROOT, path.strip_prefix('/')) {
-            Some((row, parts)) => RouteMatch::Here(row, parts),
-            None if path == "/" => RouteMatch::Here(&root::LANDING_PAGE, Parts::new()),
-            None if path == "/ui" || path.starts_with("/ui/") || path == "/favicon.ico" => {
-                RouteMatch::Here(&root::PAGE, Parts::new())
-            }
-            None => RouteMatch::Nothing,
-        };
-    };
-    let (segment, rest) = match split_at_byte(below, b'/') {
-        Some((segment, rest)) => (segment, Some(rest)),
-        None => (below, None),
-    };
-    if segment == "holdfast" {
-        return row(holdfast::HOLDFAST, rest).map_or(RouteMatch::Nothing, |(row, parts)| RouteMatch::Here(row, parts));
-    }
-    match GROUPS.iter().find(|group| group.segment == segment) {
-        Some(group) => {
-            row(group.paths, rest).map_or(RouteMatch::NotServed, |(row, parts)| RouteMatch::Here(row, parts))
-        }
-        None if NOMAD_ONLY.contains(&segment) => RouteMatch::NotServed,
-        None => RouteMatch::Nothing,
-    }
-}
-
-fn row<'p>(rows: &'static [Route], rest: Option<&'p str>) -> Option<(&'static Route, Parts<&'p str>)> {
-    rows.iter().find_map(|row| Some((row, fits(row.pattern, rest)?)))
-}
-
-/// Matches a path against a pattern. Returns the values of its `:` and `*`, or `None` if it does not match.
-fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Parts<&'p str>> {
-    let Some(mut rest) = rest else { return pattern.is_empty().then(Parts::new) };
-    if pattern.is_empty() {
-        return None;
-    }
-    let mut parts = Parts::new();
-    let mut wanted = pattern.as_bytes().split(|byte| *byte == b'/').peekable();
-    while let Some(want) = wanted.next() {
-        if want == b"*" {
-            parts.push(rest);
-            return Some(parts);
-        }
-        let (segment, after) = if wanted.peek().is_some() { split_at_byte(rest, b'/')? } else { (rest, "") };
-        match want {
-            b":" if !segment.is_empty() && !segment.contains('/') => parts.push(segment),
-            b":" => return None,
-            word if word == segment.as_bytes() => {}
-            _ => return None,
-        }
-        rest = after;
-    }
-    Some(parts)
+/// Whether a path without a route is one that Nomad serves.
+pub(super) fn is_nomads(path: &str) -> bool {
+    let (group, _) = split(path);
+    NOMAD_ONLY.contains(&group) || (API.has_group(group) && !matches!(group, ROOT | "holdfast"))
 }
 
 /// Removes empty segments, `.` and `..` from a path. Returns `None` if there are none. Percent escapes are not decoded:
@@ -253,38 +139,10 @@ impl RouteRequest<'_> {
         self.parts.get(nth).map_or("", |part| part)
     }
 
-    /// Returns the value of the pattern's `*`, or refuses the request with the text `missing` if it is empty.
-    pub(super) fn required_name(&self, missing: &str) -> Result<&str, Refusal> {
-        if self.part(0).is_empty() { Err(refusal(400, missing)) } else { Ok(self.part(0)) }
-    }
-
     /// Refuses a body whose `field` names another object than the path, if the path names one.
     pub(super) fn check_name(&self, field: &str, name: &str) -> Result<(), Refusal> {
         let agrees = self.part(0).is_empty() || self.part(0) == name;
         if agrees { Ok(()) } else { Err(refusal(400, &format!("{field} does not match request path"))) }
-    }
-
-    /// Refuses any HTTP method but these.
-    pub(super) fn only(&self, methods: &[&str]) -> Result<(), Refusal> {
-        if methods.contains(&self.method()) { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
-    }
-
-    /// Refuses any method but GET.
-    pub(super) fn get_only(&self) -> Result<(), Refusal> {
-        self.only(&["GET"])
-    }
-
-    /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
-    pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
-        match self.method() {
-            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.info).into()),
-            _ => self.get_only(),
-        }
-    }
-
-    /// Refuses a request in front of Nomad servers, for a path whose answer only a Nomad agent knows.
-    pub(super) fn not_for_nomad(&self) -> Result<(), Refusal> {
-        if self.info.fronts_nomad { Err(not_served(self.request, self.info).into()) } else { Ok(()) }
     }
 
     /// Returns the value of a boolean parameter that selects fields of a list, or `None` if it is absent.
@@ -292,11 +150,6 @@ impl RouteRequest<'_> {
         self.query.bool(name).map_err(|error| {
             refusal(400, &format!("Failed to parse value of {name:?} ({}) as a bool: {error}", self.query.text(name)))
         })
-    }
-
-    /// Refuses any method but PUT and POST, which mean the same.
-    pub(super) fn put_only(&self) -> Result<(), Refusal> {
-        self.only(&["PUT", "POST"])
     }
 
     /// Returns the query options for a read.
@@ -351,9 +204,8 @@ impl RouteRequest<'_> {
         self.call_with_body(served(method), arguments.to_bytes(), kind)
     }
 
-    /// Plans a GET as a call whose only arguments are the query options.
+    /// Plans a call whose only arguments are the query options.
     pub(super) fn get(&self, method: impl Served<Request = GenericRequest>, kind: Rendering) -> PlanResult {
-        self.get_only()?;
         self.call(method, &GenericRequest { query: self.read()? }, kind)
     }
 

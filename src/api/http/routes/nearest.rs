@@ -1,15 +1,12 @@
 //! Finds the served path that a mistyped one most likely means.
 
-use std::sync::LazyLock;
-
-use super::{NOMAD_ONLY, patterns};
+use super::NOMAD_ONLY;
+use super::table::ROWS;
 
 /// Maximum number of mistyped characters in a path.
 const TYPOS_MAX: usize = 2;
 /// Length of the longest path that gets a suggestion, which bounds the work for one request.
 const PATH_BYTES_MAX: usize = 256;
-
-static PATTERNS: LazyLock<Vec<String>> = LazyLock::new(patterns);
 
 /// Returns the served path that differs from `path` only by a few characters, by case or by a missing `/v1`.
 pub(in crate::api::http) fn nearest(path: &str) -> Option<String> {
@@ -20,7 +17,7 @@ pub(in crate::api::http) fn nearest(path: &str) -> Option<String> {
     }
     let versioned = format!("/v1{path}");
     let forms = [path, versioned.as_str()].map(|form| form.split('/').collect::<Vec<_>>());
-    let found = forms.iter().flat_map(|typed| PATTERNS.iter().filter_map(move |pattern| corrected(typed, pattern)));
+    let found = forms.iter().flat_map(|typed| ROWS.iter().filter_map(move |row| corrected(typed, row.route.pattern)));
     found.min_by_key(|(typos, _)| *typos).map(|(_, nearest)| nearest)
 }
 

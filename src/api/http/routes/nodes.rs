@@ -15,39 +15,12 @@ use crate::wire::body::node_pool::{
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
+use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::shapes::{self, DrainBody, NodeMetaApplyRequest};
 
-/// Below `/v1/nodes`.
-pub(in crate::api::http) static NODES: &[Route] = &[Route { pattern: "", plan: list }];
-
-/// Below `/v1/node`.
-pub(super) static NODE: &[Route] = &[
-    Route { pattern: "pools", plan: pools },
-    Route { pattern: "pool/:/nodes", plan: nodes_of_pool },
-    Route { pattern: "pool/:/jobs", plan: super::jobs::of_pool },
-    Route { pattern: "pool/:", plan: pool },
-    Route { pattern: ":/allocations", plan: allocations },
-    Route { pattern: ":/drain", plan: drain },
-    Route { pattern: ":/eligibility", plan: eligibility },
-    Route { pattern: ":/purge", plan: purge },
-    Route { pattern: ":/evaluate", plan: evaluate },
-    Route { pattern: ":", plan: one },
-];
-
-/// Below `/v1/client`.
-pub(super) static CLIENT: &[Route] = &[
-    Route { pattern: "stats", plan: stats },
-    Route { pattern: "metadata", plan: metadata },
-    Route { pattern: "identity", plan: identity },
-    Route { pattern: "identity/renew", plan: renew_identity },
-    Route { pattern: "gc", plan: collect_garbage },
-];
-
-fn list(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(
         methods::NodeList,
         &NodeListRequest { query: ask.read()?, list: list_fields(ask)? },
@@ -77,30 +50,23 @@ fn of_node(ask: &RouteRequest<'_>, node_id: &str) -> Result<NodeSpecificRequest,
     Ok(NodeSpecificRequest { node_id: node_id.to_owned(), secret_id: String::new(), query: ask.read()? })
 }
 
-fn one(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn one(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeGetNode, &of_node(ask, ask.part(0))?, Rendering::Node)
 }
 
-/// GET `/v1/holdfast/node-checks/:node`.
 pub(super) fn checks(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
     ask.call(methods::NodeChecks, &of_node(ask, ask.part(0))?, Rendering::Item("Node", "node not found"))
 }
 
-/// GET `/v1/holdfast/heartbeat/:node`.
 pub(super) fn last_heartbeat(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
     ask.call(methods::NodeHeard, &of_node(ask, ask.part(0))?, Rendering::Only(&["LastHeartbeat"]))
 }
 
-fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeGetAllocs, &of_node(ask, ask.part(0))?, Rendering::List("Allocs"))
 }
 
-fn drain(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn drain(ask: &RouteRequest<'_>) -> PlanResult {
     let body: DrainBody = ask.body(methods::NodeUpdateDrain, shapes::DRAIN)?;
     let drain_strategy = body.drain_spec.map(|spec| DrainStrategy {
         deadline: spec.deadline,
@@ -119,8 +85,7 @@ fn drain(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeUpdateDrain, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
     let mut arguments: NodeUpdateEligibilityRequest = ask.body(methods::NodeUpdateEligibility, shapes::ELIGIBILITY)?;
     if arguments.node_id.is_empty() {
         arguments.node_id = ask.part(0).to_owned();
@@ -129,14 +94,12 @@ fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeUpdateEligibility, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn purge(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn purge(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments = NodeDeregisterRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
     ask.call(methods::NodeDeregister, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn evaluate(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn evaluate(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments = NodeEvaluateRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
     ask.call(methods::NodeEvaluate, &arguments, Rendering::Whole(MetaHeaders::Write))
 }
@@ -149,33 +112,29 @@ fn wanted_node(ask: &RouteRequest<'_>, in_body: &str) -> Result<String, Refusal>
     }
 }
 
-fn stats(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn stats(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::ClientStatsStats, &of_node(ask, &wanted_node(ask, "")?)?, Rendering::HostStats)
 }
 
 const METADATA: Rendering = Rendering::OfNode(&["Dynamic", "Meta", "Static"]);
 
-fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => ask.call(methods::NodeMetaRead, &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
-        "PUT" | "POST" => {
+        _ => {
             let mut arguments: NodeMetaApplyRequest = ask.body(methods::NodeMetaApply, shapes::NODE_META)?;
             arguments.node_id = wanted_node(ask, &arguments.node_id)?;
             arguments.query = ask.read()?;
             ask.call_with_body(served(methods::NodeMetaApply), arguments.to_bytes(), METADATA)
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn identity(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn identity(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeIdentityGet, &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNode(&["Claims"]))
 }
 
-fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
     let in_body = if ask.request.body.is_empty() {
         String::new()
     } else {
@@ -184,8 +143,7 @@ fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::NodeIdentityRenew, &of_node(ask, &wanted_node(ask, &in_body)?)?, Rendering::OfNode(&[]))
 }
 
-fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["GET", "PUT", "POST"])?;
+pub(super) fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(
         methods::ClientAllocationsGarbageCollectAll,
         &of_node(ask, &wanted_node(ask, "")?)?,
@@ -193,21 +151,20 @@ fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     )
 }
 
-fn pools(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn pools(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "PUT" | "POST" => put_pool(ask),
         _ => ask.get(methods::NodePoolList, Rendering::List("NodePools")),
     }
 }
 
-fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     let (name, query) = (ask.part(0).to_owned(), ask.read()?);
     let arguments = NodePoolNodesRequest { name, query, list: list_fields(ask)? };
     ask.call(methods::NodePoolListNodes, &arguments, Rendering::List("Nodes"))
 }
 
-fn pool(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn pool(ask: &RouteRequest<'_>) -> PlanResult {
     let name = ask.part(0).to_owned();
     match ask.method() {
         "PUT" | "POST" => put_pool(ask),
@@ -216,7 +173,6 @@ fn pool(ask: &RouteRequest<'_>) -> PlanResult {
             ask.call(methods::DeleteNodePools, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => {
-            ask.get_only()?;
             let arguments = NodePoolRequest { name, query: ask.read()? };
             ask.call(methods::GetNodePool, &arguments, Rendering::Item("NodePool", "node pool not found"))
         }

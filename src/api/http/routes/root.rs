@@ -1,38 +1,15 @@
-//! The routes outside `/v1`: the probes, the public keys and the pages.
+//! The routes of the landing page and the web page.
 //!
 //! Source: Nomad `command/agent/http.go`.
 
 use crate::wire::http::HttpReply;
-use crate::wire::methods::{self};
 
-use super::agent;
-use super::{PlanResult, Route, RouteRequest};
-use crate::api::http::render::Rendering;
-use crate::api::http::reply::{refusal, text_reply};
+use super::{PlanResult, RouteRequest};
+use crate::api::http::reply::refusal;
 use crate::api::http::{Plan, ui};
 
-/// Outside `/v1`.
-pub(super) static ROOT: &[Route] = &[
-    Route { pattern: ".well-known/jwks.json", plan: |ask| ask.get(methods::KeyringListPublic, Rendering::Jwks) },
-    Route { pattern: "livez", plan: alive },
-    Route { pattern: "readyz", plan: agent::ready },
-];
-
-/// `/` itself.
-pub(super) static LANDING_PAGE: Route = Route { pattern: "", plan: landing_page };
-
-/// `/ui` and everything below it, and the icon.
-pub(super) static PAGE: Route = Route { pattern: "", plan: page };
-
-/// Answers the liveness probe, which always succeeds.
-fn alive(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["GET", "HEAD"])?;
-    Ok(Plan::Reply(text_reply(200, "ok")))
-}
-
 /// Serves the landing page at `/`.
-fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["GET", "HEAD"])?;
+pub(super) fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
     // `nomad ui` opens this URL: redirect to the web UI, with the one-time token.
     if ask.info.ui && ask.query.get("ott").is_some() {
         return Ok(Plan::Reply(moved(&format!("/ui/?{}", ask.request.query))));
@@ -45,7 +22,7 @@ fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 /// The web page, unless it is switched off.
-fn page(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn page(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.request.path.as_str() {
         _ if !ask.info.ui => Err(refusal(404, "the web page is switched off: listen.ui")),
         // Browsers ask for it unasked.

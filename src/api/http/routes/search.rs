@@ -5,15 +5,11 @@
 use crate::wire::body::search::SearchRequest;
 use crate::wire::methods::{self};
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::shapes::{self, SearchBody};
 
-/// Below `/v1/search`.
-pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: search }];
-
-fn search(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn search(ask: &RouteRequest<'_>) -> PlanResult {
     let body: SearchBody = ask.body(methods::SearchPrefixSearch, shapes::SEARCH)?;
     let mut query = ask.read()?;
     // Query parameters override the body.

@@ -4,31 +4,19 @@ use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
 use crate::wire::methods::{self};
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::refusal;
 use crate::wire::json::var::LIST_AS_JSON;
 
-/// Below `/v1/services`.
-pub(super) static SERVICES: &[Route] = &[Route { pattern: "", plan: list }];
-
-/// Below `/v1/service`.
-pub(super) static SERVICE: &[Route] = &[
-    Route { pattern: ":", plan: get },
-    Route { pattern: ":/:", plan: delete },
-    Route { pattern: "*", plan: malformed },
-];
-
-fn get(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn get(ask: &RouteRequest<'_>) -> PlanResult {
     let (choose, options) = (ask.query.text("choose"), ask.read_options()?);
     ask.sparse_call(methods::ServiceGetService, Rendering::List("Services"), |map| {
         options.add_to(map.flag(LIST_AS_JSON, true).text("ServiceName", ask.part(0)).text("Choose", choose))
     })
 }
 
-fn list(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn list(ask: &RouteRequest<'_>) -> PlanResult {
     let options = ask.read_options()?;
     ask.sparse_call(methods::ServiceList, Rendering::List("Services"), |map| {
         options.add_to(map.flag(LIST_AS_JSON, true))
@@ -36,14 +24,13 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 /// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored for a long ID.
-fn delete(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["DELETE"])?;
+pub(super) fn delete(ask: &RouteRequest<'_>) -> PlanResult {
     let (service_name, id) = (ask.part(0).to_owned(), ask.part(1).to_owned());
     let arguments = ServiceDeleteRequest { id, service_name, node: ask.query.text("node"), write: ask.write() };
     ask.call(methods::ServiceDeleteById, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
-fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
+pub(super) fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
     let text = match ask.part(0).matches('/').count() {
         0 => "missing service name",
         1 => "missing service id",
@@ -52,14 +39,11 @@ fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
     Err(refusal(400, text))
 }
 
-/// GET `/v1/holdfast/service-health`.
 pub(super) fn health(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get(methods::ServiceHealth, Rendering::Item("Health", "the server has sent no health"))
 }
 
-/// GET `/v1/holdfast/service-instances`.
 pub(super) fn instances(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
     let arguments = ServiceInstancesRequest {
         service_name: ask.query.text("name"),
         node_id: ask.query.text("node"),
@@ -68,9 +52,7 @@ pub(super) fn instances(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::ServiceInstances, &arguments, Rendering::List("Instances"))
 }
 
-/// PUT and DELETE `/v1/holdfast/service-maintenance/:node/:name`.
 pub(super) fn maintenance(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["PUT", "POST", "DELETE"])?;
     let port = ask.query.get("port").map_or(Some(0), |text| text.parse().ok().filter(|port| *port > 0));
     let arguments = MaintenanceRequest {
         node_id: ask.part(0).to_owned(),

@@ -15,7 +15,6 @@ use crate::api::http::shapes;
 
 /// PUT `/v1/holdfast/session`. The body and all its fields are optional.
 pub(super) fn open(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
     let body = if ask.request.body.is_empty() {
         SessionOpenRequest::default()
     } else {
@@ -24,9 +23,7 @@ pub(super) fn open(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::SessionOpen, &SessionOpenRequest { write: ask.write(), ..body }, Rendering::Session)
 }
 
-/// PUT and DELETE `/v1/holdfast/session/:id`.
-pub(in crate::api::http) fn one(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["PUT", "POST", "DELETE"])?;
+pub(super) fn one(ask: &RouteRequest<'_>) -> PlanResult {
     let SessionCredentials { id, key } = owner(ask)?;
     let arguments = SessionRequest { id, key, write: ask.write() };
     match ask.method() {
@@ -37,15 +34,13 @@ pub(in crate::api::http) fn one(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session without its key, which only the owner has.
 pub(super) fn close_any(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["DELETE"])?;
     let arguments =
         SessionRequest { id: number(ask.part(0), "session id")?, key: SessionKey::default(), write: ask.write() };
     ask.call(methods::SessionClose, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 /// GET `/v1/holdfast/session/:id/outcome/:sequence` (R2.12).
-pub(in crate::api::http) fn outcome(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn outcome(ask: &RouteRequest<'_>) -> PlanResult {
     let SessionCredentials { id, key } = owner(ask)?;
     let sequence = number(ask.part(1), "sequence")?;
     let arguments = SessionOutcomeRequest { id, key, sequence, query: ask.non_blocking()? };

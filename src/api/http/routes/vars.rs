@@ -10,57 +10,41 @@ use crate::wire::body::var::{
 use crate::wire::json::var::LIST_AS_JSON;
 use crate::wire::methods::{self};
 
-use super::{PlanResult, Route, RouteRequest};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::arguments::add_apply;
 use crate::api::http::ignored_by_nomad;
 use crate::api::http::render::{MetaHeaders, Rendering};
-use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
+use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::shapes::{self, PutBody, RenewBody};
 use crate::api::http::txn::read_body;
 
-/// Below `/v1/vars`.
-pub(super) static VARS: &[Route] = &[Route { pattern: "", plan: list }];
-
-/// Below `/v1/var`.
-pub(super) static VAR: &[Route] = &[Route { pattern: "*", plan: one }, Route { pattern: "", plan: one }];
-
-fn list(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
+pub(super) fn list(ask: &RouteRequest<'_>) -> PlanResult {
     let options = ask.read_options()?;
     ask.sparse_call(methods::VariablesList, Rendering::Variables, |map| options.add_to(map.flag(LIST_AS_JSON, true)))
 }
 
-fn one(ask: &RouteRequest<'_>) -> PlanResult {
-    let path = ask.required_name("missing variable path")?;
-    if ask.query.has("version") {
-        return with_version(ask);
+pub(super) fn get(ask: &RouteRequest<'_>) -> PlanResult {
+    // Users of Vault look for a version at the variable's own path.
+    if has_version(ask)? {
+        return history(ask);
     }
-    match ask.method() {
-        "GET" => {
-            let options = ask.read_options()?;
-            ask.sparse_call(methods::VariablesRead, Rendering::Variable, |map| options.add_to(map.text("Path", path)))
-        }
-        "PUT" | "POST" => put(ask, path),
-        "DELETE" => delete(ask, path),
-        // 400 here, unlike the 405 of the other paths.
-        _ => Err(refusal(400, INVALID_METHOD)),
-    }
+    let options = ask.read_options()?;
+    ask.sparse_call(methods::VariablesRead, Rendering::Variable, |map| options.add_to(map.text("Path", ask.part(0))))
 }
 
-/// A request for a version at the variable's own path, where users of Vault look for it.
-fn with_version(ask: &RouteRequest<'_>) -> PlanResult {
-    match ask.method() {
-        _ if ask.info.fronts_nomad => Err(ignored_by_nomad("version")),
-        "GET" => history(ask),
-        "DELETE" => Err(refusal(400, "a single version cannot be deleted: nothing was changed")),
-        _ => Err(refusal(400, "a write takes no version: use cas to write only over a known one")),
-    }
+fn has_version(ask: &RouteRequest<'_>) -> Result<bool, Refusal> {
+    let has_version = ask.query.has("version");
+    if has_version && ask.info.fronts_nomad { Err(ignored_by_nomad("version")) } else { Ok(has_version) }
 }
 
 /// Parameters that make a PUT an operation on the lock.
 const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"];
 
-fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
+pub(super) fn put(ask: &RouteRequest<'_>) -> PlanResult {
+    if has_version(ask)? {
+        return Err(refusal(400, "a write takes no version: use cas to write only over a known one"));
+    }
+    let path = ask.part(0);
     let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| ask.query.has(name));
     let operation = operations.next();
     if operation == Some("lock-renew") && operations.next().is_none() {
@@ -122,12 +106,15 @@ fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     ask.call(methods::VariablesRenewLock, &arguments, Rendering::LockRenewed)
 }
 
-fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
+pub(super) fn delete(ask: &RouteRequest<'_>) -> PlanResult {
+    if has_version(ask)? {
+        return Err(refusal(400, "a single version cannot be deleted: nothing was changed"));
+    }
     if let Some(operation) = LOCK_OPERATIONS.into_iter().find(|name| ask.query.has(name)) {
         return Err(refusal(400, &format!("{operation} goes with PUT: DELETE removes the variable")));
     }
     let cas = check_index(ask)?;
-    let var = Variable { path: path.to_owned(), modify_index: cas.unwrap_or(0), ..Variable::default() };
+    let var = Variable { path: ask.part(0).to_owned(), modify_index: cas.unwrap_or(0), ..Variable::default() };
     let arguments = VariablesApplyRequest {
         op: if cas.is_some() { "delete-cas" } else { "delete" }.to_owned(),
         var: Some(var),
@@ -154,70 +141,59 @@ fn checks_namespace(ask: &RouteRequest<'_>) -> bool {
 }
 
 /// PUT `/v1/holdfast/txn` (R8.29).
-pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.put_only()?;
+pub(super) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     let ops = read_body(ask.raw_body(methods::VariablesTxn)?).map_err(|text| refusal(400, &text))?;
     let arguments = TxnRequest { ops, check_namespace: checks_namespace(ask), write: ask.write() };
     ask.call(methods::VariablesTxn, &arguments, Rendering::Txn)
 }
 
 /// `/v1/holdfast/lock/:path` (R8.10).
-pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
-    let path = ask.required_name("missing variable path")?.to_owned();
+pub(super) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
+    let path = ask.part(0).to_owned();
     match ask.method() {
         "GET" => {
             let shown = Rendering::Item("Lock", "lock not found");
             ask.call(methods::LockRead, &LockReadRequest { path, query: ask.read()? }, shown)
         }
-        "DELETE" => {
+        _ => {
             let arguments = LockBreakRequest { path, write: ask.write() };
             ask.call(methods::LockBreak, &arguments, Rendering::Empty(MetaHeaders::Write))
         }
-        _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-/// DELETE `/v1/holdfast/fences`.
 pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.only(&["DELETE"])?;
     ask.call(methods::FencesForget, &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
 }
 
-/// `/v1/holdfast/history`: lists the deleted variables, or erases the history of a whole namespace.
-pub(super) fn histories(ask: &RouteRequest<'_>) -> PlanResult {
-    match ask.method() {
-        "DELETE" if ask.query.has("prefix") => Err(refusal(400, "the prefix to erase goes into the URL's path")),
-        "DELETE" => erase_history(ask, ""),
-        _ => {
-            ask.get_only()?;
-            let options = ask.read_options()?;
-            ask.sparse_call(methods::VariablesDeleted, Rendering::List("Deleted"), |map| {
-                options.add_to(map.flag(NEWEST_FIRST, ask.query.has("newest")))
-            })
-        }
-    }
+/// GET `/v1/holdfast/history`: lists the deleted variables.
+pub(super) fn deleted(ask: &RouteRequest<'_>) -> PlanResult {
+    let options = ask.read_options()?;
+    ask.sparse_call(methods::VariablesDeleted, Rendering::List("Deleted"), |map| {
+        options.add_to(map.flag(NEWEST_FIRST, ask.query.has("newest")))
+    })
 }
 
-/// `/v1/holdfast/history/:path`.
 pub(super) fn history(ask: &RouteRequest<'_>) -> PlanResult {
-    let path = ask.required_name("missing variable path")?.to_owned();
-    match (ask.method(), ask.query.guard("version", "can not parse version")?) {
-        ("GET", Some(version)) => {
-            let arguments = VersionRequest { path, version, query: ask.read()? };
-            ask.call(methods::VariableVersion, &arguments, Rendering::Variable)
-        }
-        ("GET", None) => {
-            let arguments = HistoryRequest { path, brief: ask.query.flag("brief"), query: ask.read()? };
-            ask.call(methods::VariableHistory, &arguments, Rendering::Item("History", "variable not found"))
-        }
-        ("DELETE", Some(_)) => Err(refusal(400, "a single version cannot be erased, only the whole history")),
-        ("DELETE", None) => erase_history(ask, &path),
-        _ => Err(refusal(405, INVALID_METHOD)),
+    let path = ask.part(0).to_owned();
+    if let Some(version) = ask.query.guard("version", "can not parse version")? {
+        let arguments = VersionRequest { path, version, query: ask.read()? };
+        return ask.call(methods::VariableVersion, &arguments, Rendering::Variable);
     }
+    let arguments = HistoryRequest { path, brief: ask.query.flag("brief"), query: ask.read()? };
+    ask.call(methods::VariableHistory, &arguments, Rendering::Item("History", "variable not found"))
 }
 
-fn erase_history(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
+/// DELETE `/v1/holdfast/history/:path`. Without a path, it erases the history of a whole namespace.
+pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
+    let path = ask.part(0).to_owned();
+    if path.is_empty() && ask.query.has("prefix") {
+        return Err(refusal(400, "the prefix to erase goes into the URL's path"));
+    }
+    if !path.is_empty() && ask.query.guard("version", "can not parse version")?.is_some() {
+        return Err(refusal(400, "a single version cannot be erased, only the whole history"));
+    }
     let recursive = ask.query.flag("recursive") && ask.query.text("recursive") != "false";
-    let arguments = EraseRequest { path: path.to_owned(), recursive, write: ask.write() };
+    let arguments = EraseRequest { path, recursive, write: ask.write() };
     ask.call(methods::VariableHistoryErase, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -1,5 +1,5 @@
 //! Tests of every method's permissions: a call gets the same verdict at the leader, at a follower and through another
-//! region. The tables of `tests/permissions.txt` are generated here.
+//! region. The tables of `tests/rights.txt` are generated here.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,8 +8,8 @@ use super::*;
 use crate::api::service::agentless::NOT_LOCAL;
 use crate::api::{http, methods};
 use crate::server::tests::rig::{node_id, registration};
+use crate::server::tests::routes::{info, samples};
 use crate::wire::body::acl::{AclPolicy, AclToken};
-use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
 use crate::wire::rpc::{ReplyHead, RequestHead};
 use crate::wire::streaming::{StreamingAck, StreamingHeader};
@@ -211,52 +211,48 @@ fn methods() -> String {
     table
 }
 
-/// The methods that each path calls.
+/// Returns the methods that a verb and a pattern call, with `none` for an answer without a call.
+fn calls(verb: &str, pattern: &str, is_consul: bool) -> BTreeSet<&'static str> {
+    let infos = [false, true].map(|is_loopback| info(is_consul, is_loopback));
+    let requests = samples(verb, pattern, is_consul);
+    let plans = requests.iter().flat_map(|request| infos.iter().map(move |info| http::plan(request, info)));
+    let called = plans.filter_map(|plan| match plan {
+        http::Plan::Call { method, .. } => Some(method.name),
+        http::Plan::Stream { method, .. } | http::Plan::Upload { method, .. } => Some(method.name),
+        http::Plan::Metrics { .. } => Some("none"),
+        http::Plan::Reply(reply) => (reply.status < 300).then_some("none"),
+    });
+    called.collect()
+}
+
+/// The methods that each path of the ordinary port calls.
 fn paths() -> String {
-    let info = http::HttpInfo { region: "global".into(), ui: true, ..Default::default() };
-    let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
-    let queries =
-        ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release", "cas=7"];
-    let bodies = [
-        "",
-        "{}",
-        "{\"Items\":{\"a\":\"b\"},\"Lock\":{\"ID\":\"x\"},\"Rules\":\"\",\"Name\":\"7\",\"AccessorID\":\"7\",\"ID\":\"7\"}",
-    ];
+    let mut patterns: Vec<&str> = http::routes(false).iter().map(|route| route.pattern).collect();
+    patterns.dedup();
     let mut table = String::new();
-    for pattern in http::patterns() {
-        let path = pattern.replace([':', '*'], "7");
-        let mut calls = BTreeSet::new();
-        for verb in ["GET", "PUT", "DELETE"] {
-            for (query, body) in queries.iter().flat_map(|query| bodies.iter().map(move |body| (query, body))) {
-                let owner = "7:ffeeddccbbaa99887766554433221100".to_owned();
-                let session = path.starts_with("/v1/holdfast/session/");
-                let request = HttpRequest {
-                    method: verb.to_owned(),
-                    path: path.clone(),
-                    query: (*query).to_owned(),
-                    headers: session.then(|| ("x-holdfast-session".to_owned(), owner)).into_iter().collect(),
-                    body: body.as_bytes().to_vec(),
-                    upload: false,
-                };
-                match http::plan(&request, &info) {
-                    http::Plan::Call { method, .. } => calls.insert((verb, method.name)),
-                    http::Plan::Stream { method, .. } | http::Plan::Upload { method, .. } => {
-                        calls.insert((verb, method.name))
-                    }
-                    http::Plan::Metrics { .. } => calls.insert((verb, "none")),
-                    http::Plan::Reply(reply) if reply.status < 300 => calls.insert((verb, "none")),
-                    http::Plan::Reply(_) => false,
-                };
-            }
-        }
-        for (verb, method) in calls {
+    for (pattern, verb) in patterns.into_iter().flat_map(|it| ["DELETE", "GET", "PUT"].map(|verb| (it, verb))) {
+        for method in calls(verb, pattern, false) {
             let _ = writeln!(table, "{verb:<7}{pattern:<37} {method}");
         }
     }
     table
 }
 
-/// Compares a table of `tests/permissions.txt` with what was found.
+/// The methods that each route of Consul's port calls, and the permission in its row.
+fn consul_paths() -> String {
+    let mut table = String::new();
+    for &http::Route { verbs, pattern, permission, .. } in http::routes(true) {
+        for verb in verbs.iter().filter(|verb| !["ANY", "HEAD"].contains(*verb)) {
+            let methods = calls(verb, pattern, true);
+            for method in methods.iter().chain(methods.is_empty().then_some(&"none")) {
+                let _ = writeln!(table, "{verb:<7}{pattern:<37} {method:<31} {permission}");
+            }
+        }
+    }
+    table
+}
+
+/// Compares a table of `tests/rights.txt` with what was found.
 fn check(heading: &str, found: &str) {
     let section = TABLES.split(&format!("\n== {heading}\n")).nth(1).unwrap_or_else(|| panic!("no {heading}"));
     let table = section.split("\n== ").next().unwrap();
@@ -271,6 +267,11 @@ fn a_call_gets_the_same_verdict_wherever_it_is_asked() {
 #[test]
 fn the_page_names_the_calls_of_every_path() {
     check("PATHS", &paths());
+}
+
+#[test]
+fn every_route_of_consuls_port_is_listed_with_its_calls() {
+    check("CONSUL", &consul_paths());
 }
 
 #[test]

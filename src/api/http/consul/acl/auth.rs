@@ -3,21 +3,19 @@
 use serde_json::Value;
 
 use crate::api::http::consul::registration::{Object, Parsed, parse, parse_large};
-use crate::api::http::consul::{ConsulRendering, ConsulRequest, token_in};
+use crate::api::http::consul::{ConsulRendering, ConsulRequest};
 use crate::api::http::reply::{Refusal, refusal};
-use crate::api::http::routes::PlanResult;
+use crate::api::http::router::PlanResult;
 use crate::wire::body::consul_acl::{ConsulAuthMethod, ConsulBindingRule, ConsulLoginRequest};
 use crate::wire::body::operator::WriteOnly;
-use crate::wire::body::query::WriteRequest;
 use crate::wire::methods::{self};
 
 use super::{nanos, skip_generated, template_variable};
 
 impl ConsulRequest<'_> {
     /// Plans a login. Nomad sends its own token with it, which may be invalid.
-    pub(super) fn login(&self) -> PlanResult {
-        self.only("POST")?;
-        let write = WriteRequest { auth_token: String::new(), ..self.write() };
+    pub(in crate::api::http::consul) fn login(&self) -> PlanResult {
+        let write = self.write_as("");
         let call = |login: ConsulLoginRequest| {
             let arguments = ConsulLoginRequest { write: write.clone(), ..login };
             self.call(methods::ConsulLogin, &arguments, ConsulRendering::AclToken)
@@ -26,10 +24,8 @@ impl ConsulRequest<'_> {
     }
 
     /// Plans a logout, which must not delete the agent's default token.
-    pub(super) fn logout(&self) -> PlanResult {
-        self.only("POST")?;
-        let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
-        self.call(methods::ConsulLogout, &WriteOnly { write }, ConsulRendering::Logout)
+    pub(in crate::api::http::consul) fn logout(&self) -> PlanResult {
+        self.call(methods::ConsulLogout, &WriteOnly { write: self.write_with_own_token() }, ConsulRendering::Logout)
     }
 }
 

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use crate::api::http::body::go_time_of;
 use crate::api::http::query::go_duration;
-use crate::api::http::reply::refusal;
-use crate::api::http::routes::PlanResult;
+use crate::api::http::reply::{Refusal, refusal};
+use crate::api::http::router::PlanResult;
 use crate::base::uuid::is_uuid;
 use crate::wire::body::acl::AclBootstrapRequest;
 use crate::wire::body::consul_acl::{
@@ -16,56 +16,53 @@ use crate::wire::body::consul_acl::{
     ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, kind, mode,
 };
 use crate::wire::body::node::go_time_unix_nanos;
-use crate::wire::body::query::{GenericRequest, WriteRequest};
+use crate::wire::body::query::GenericRequest;
 use crate::wire::methods::{self};
 
 use super::registration::{Object, Parsed, parse, parse_large};
-use super::{ConsulRendering, ConsulRequest, token_in};
+use super::{ConsulRendering, ConsulRequest, paths};
 
-/// The route of each kind of object, and that of its list.
-const KINDS: [(&str, &str); 5] = [
-    (kind::POLICY, "policies"),
-    (kind::ROLE, "roles"),
-    (kind::TOKEN, "tokens"),
-    (kind::METHOD, "auth-methods"),
-    (kind::BINDING_RULE, "binding-rules"),
-];
-/// Parameters that would change a reply, and belong to features that are not served.
-const UNSERVED_PARAMETERS: [&str; 2] = ["servicename", "expanded"];
+const KINDS: [&str; 5] = [kind::POLICY, kind::ROLE, kind::TOKEN, kind::METHOD, kind::BINDING_RULE];
 const NOT_LENT: &str = "Permission denied: the agent's default token does not apply to ACLs; send a token with the rule \
                         acl in X-Consul-Token, or set CONSUL_HTTP_TOKEN";
 
 impl ConsulRequest<'_> {
-    /// Plans a request for a path below `/v1/acl/`.
-    pub(super) fn acl(&self, path: &str) -> PlanResult {
-        if let Some(name) = UNSERVED_PARAMETERS.iter().find(|name| self.query.non_empty(name).is_some()) {
+    /// Refuses a request below `/v1/acl/` with a parameter that its route refuses, or for `acl` with a lent token.
+    pub(super) fn check_acl(&self) -> Result<(), Refusal> {
+        let mut refused = self.route.parameters().filter_map(|name| name.strip_prefix('!'));
+        if let Some(name) = refused.find(|name| self.query.non_empty(name).is_some()) {
             return Err(refusal(400, &format!("the parameter {name} is not served")));
         }
-        let is_lent = token_in(self.request, &self.query) != self.token();
-        match path.split_once('/').unwrap_or((path, "")) {
-            ("bootstrap", "") => self.bootstrap(),
-            ("login", "") => self.login(),
-            ("logout", "") => self.logout(),
-            (kind::TOKEN, "self") => {
-                self.only("GET")?;
-                let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
-                self.call(methods::ConsulAclSelf, &GenericRequest { query: self.read()? }, rendering)
-            }
-            (word, rest) => match KINDS.into_iter().find(|(kind, list)| word == *kind || (word, rest) == (*list, "")) {
-                None => Err(self.not_served()),
-                // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
-                Some(_) if is_lent => Err(refusal(403, NOT_LENT)),
-                Some((kind, _)) if word == kind => self.acl_object(kind, rest),
-                Some((kind, _)) => self.list_acls(kind),
-            },
+        // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
+        let needs_acl = self.route.permission.starts_with("acl:");
+        if needs_acl && self.is_token_lent() { Err(refusal(403, NOT_LENT)) } else { Ok(()) }
+    }
+
+    /// Refuses a path that has no route, but may begin with a kind of object.
+    pub(super) fn malformed_acl(&self) -> PlanResult {
+        Err(match *self.parts {
+            [kind, _] if KINDS.contains(&kind) && self.is_token_lent() => refusal(403, NOT_LENT),
+            [kind, "name/"] if KINDS.contains(&kind) => refusal(400, &format!("Missing {kind} Name")),
+            _ => paths::not_served(self.request),
+        })
+    }
+
+    /// Refuses any verb but PUT for the path that creates an object.
+    pub(super) fn without_id(&self, kind: &str) -> PlanResult {
+        match &*self.request.method {
+            "GET" | "DELETE" => Err(refusal(400, &format!("Missing {kind} ID"))),
+            _ => self.wrong_verb(&format!("{}/:", self.route.pattern)),
         }
     }
 
-    fn bootstrap(&self) -> PlanResult {
-        self.only("PUT")?;
+    pub(super) fn own_token(&self) -> PlanResult {
+        let rendering = if self.is_token_lent() { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
+        self.call(methods::ConsulAclSelf, &GenericRequest { query: self.read()? }, rendering)
+    }
+
+    pub(super) fn bootstrap(&self) -> PlanResult {
         let call = |bootstrap_secret| {
-            let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
-            let arguments = AclBootstrapRequest { bootstrap_secret, write };
+            let arguments = AclBootstrapRequest { bootstrap_secret, write: self.write_with_own_token() };
             self.call(methods::AclBootstrap, &arguments, ConsulRendering::AclBootstrap)
         };
         match self.body(|| call(String::new()))? {
@@ -74,8 +71,7 @@ impl ConsulRequest<'_> {
         }
     }
 
-    fn list_acls(&self, kind: &str) -> PlanResult {
-        self.only("GET")?;
+    pub(super) fn list_acls(&self, kind: &str) -> PlanResult {
         let [policy, role, auth_method] = ["policy", "role", "authmethod"].map(|name| self.query.text(name));
         let secrets = kind == kind::TOKEN;
         let kind = if kind == kind::TOKEN && !auth_method.is_empty() { kind::LOGIN } else { kind }.to_owned();
@@ -91,46 +87,41 @@ impl ConsulRequest<'_> {
         self.call(methods::ConsulAclRead, &arguments, ConsulRendering::AclList)
     }
 
-    fn acl_object(&self, kind: &str, rest: &str) -> PlanResult {
-        let read = |id: &str, name: &str| {
-            let (id, name, query) = (id.to_owned(), name.to_owned(), self.read()?);
-            let arguments =
-                ConsulAclReadRequest { kind: kind.to_owned(), id, name, secrets: true, query, ..Default::default() };
-            self.call(methods::ConsulAclRead, &arguments, rendering(kind))
-        };
-        match (self.request.method.as_str(), rest.split_once('/')) {
-            (_, Some(("name", ""))) => Err(refusal(400, &format!("Missing {kind} Name"))),
-            (_, Some(("name", name))) if matches!(kind, kind::POLICY | kind::ROLE) => {
-                self.only("GET").and_then(|()| read("", name))
-            }
-            (_, Some((id, "clone"))) if matches!(kind, kind::TOKEN) => {
-                self.only("PUT").and_then(|()| self.store_acl(kind, mode::CLONE, id))
-            }
-            (_, Some(_)) => Err(self.not_served()),
-            ("PUT", None) => self.store_acl(kind, if rest.is_empty() { mode::CREATE } else { mode::UPDATE }, rest),
-            ("GET" | "DELETE", None) if rest.is_empty() => Err(refusal(400, &format!("Missing {kind} ID"))),
-            ("GET", None) if matches!(kind, kind::POLICY | kind::ROLE) && !is_uuid(rest) => Err(refusal(
-                400,
-                &format!("the ID of a {kind} is a UUID; to read one by its name, use {kind}/name/NAME"),
-            )),
-            ("GET", None) => read(rest, ""),
-            ("DELETE", None) => {
-                let mut changes = ConsulAclChanges::default();
-                match kind {
-                    kind::POLICY => changes.deleted_policies.push(rest.to_owned()),
-                    kind::ROLE => changes.deleted_roles.push(rest.to_owned()),
-                    kind::METHOD => changes.deleted_methods.push(rest.to_owned()),
-                    kind::BINDING_RULE => changes.deleted_binding_rules.push(rest.to_owned()),
-                    _ => changes.deleted_tokens.push(rest.to_owned()),
-                }
-                self.write_acls(mode::COPY, changes, ConsulRendering::True)
-            }
-            _ => Err(self.wrong_method("GET, PUT, DELETE")),
+    pub(super) fn acl_by_id(&self, kind: &str) -> PlanResult {
+        if matches!(kind, kind::POLICY | kind::ROLE) && !is_uuid(self.name()) {
+            let text = format!("the ID of a {kind} is a UUID; to read one by its name, use {kind}/name/NAME");
+            return Err(refusal(400, &text));
         }
+        self.read_acl(kind, self.name(), "")
     }
 
-    /// Plans a write of the object in the body. `path_id` is empty for a creation.
-    fn store_acl(&self, kind: &str, mode: &str, path_id: &str) -> PlanResult {
+    pub(super) fn read_acl(&self, kind: &str, id: &str, name: &str) -> PlanResult {
+        let (id, name, query) = (id.to_owned(), name.to_owned(), self.read()?);
+        let arguments =
+            ConsulAclReadRequest { kind: kind.to_owned(), id, name, secrets: true, query, ..Default::default() };
+        self.call(methods::ConsulAclRead, &arguments, rendering(kind))
+    }
+
+    /// Plans the update or the deletion of the object in the path.
+    pub(super) fn change_acl(&self, kind: &str) -> PlanResult {
+        if self.request.method == "PUT" {
+            return self.store_acl(kind, mode::UPDATE);
+        }
+        let mut changes = ConsulAclChanges::default();
+        let deleted = match kind {
+            kind::POLICY => &mut changes.deleted_policies,
+            kind::ROLE => &mut changes.deleted_roles,
+            kind::METHOD => &mut changes.deleted_methods,
+            kind::BINDING_RULE => &mut changes.deleted_binding_rules,
+            _ => &mut changes.deleted_tokens,
+        };
+        deleted.push(self.name().to_owned());
+        self.write_acls(mode::COPY, changes, ConsulRendering::True)
+    }
+
+    /// Plans a write of the object in the body. The path has no ID for a creation.
+    pub(super) fn store_acl(&self, kind: &str, mode: &str) -> PlanResult {
+        let path_id = self.name();
         let body = self.body(|| self.write_acls(mode, ConsulAclChanges::default(), rendering(kind)))?;
         let body: &[u8] = if body.is_empty() && mode == mode::CLONE { b"{}" } else { body };
         let set_id = |id: &mut String| match path_id {

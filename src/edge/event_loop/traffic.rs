@@ -343,10 +343,11 @@ impl<M: Machine> EventLoop<M> {
         let now = self.clock.now();
         let Some(socket) = self.connections.get_mut(conn) else { return };
         let Some(before) = socket.linger_deadline() else { return };
-        if socket.continue_lingering(now, &mut [0; DRAIN_BUFFER_BYTES]) {
-            self.forget(conn);
-            return;
-        }
+        let is_over = socket.continue_lingering(now, &mut [0; DRAIN_BUFFER_BYTES]);
+        // The last step may move the deadline too. A timer that outlived its socket would make the search for room endless.
         self.timers.reschedule(Some(before), socket.linger_deadline(), Timer::Linger(conn));
+        if is_over {
+            self.forget(conn);
+        }
     }
 }

@@ -60,6 +60,9 @@ type Ask<'a> = (&'a str, &'a str, &'a [u8]);
 /// A method, a path below `/v1/`, and the source of a body with its length in bytes.
 type Request<'a> = (&'a str, &'a str, &'a mut dyn Read, u64);
 
+/// The content of a success, or a refusal, unless the exchange has failed.
+type Answer<T> = Result<Result<T, Refusal>, Failure>;
+
 /// A response that is not a success.
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -74,7 +77,7 @@ impl Consul {
     }
 
     /// Like [`Consul::get`], for a caller that expects some refusals.
-    pub(super) fn try_get(&self, path: &str) -> Result<Result<Value, Refusal>, Failure> {
+    pub(super) fn try_get(&self, path: &str) -> Answer<Value> {
         self.exchange(("GET", path, &[]))
     }
 
@@ -83,7 +86,7 @@ impl Consul {
         self.exchange(("POST", path, question.to_string().as_bytes()))?.map_err(|refusal| self.refused(path, &refusal))
     }
 
-    fn exchange(&self, ask @ (_, path, _): Ask<'_>) -> Result<Result<Value, Refusal>, Failure> {
+    fn exchange(&self, ask @ (_, path, _): Ask<'_>) -> Answer<Value> {
         match self.open(ask, self.answer_timeout, JSON_BYTES_MAX)? {
             Ok(body) => serde_json::from_reader(BufReader::new(body)).map(Ok).map_err(|it| self.unreadable(path, it)),
             Err(refusal) => Ok(Err(refusal)),
@@ -91,27 +94,18 @@ impl Consul {
     }
 
     /// Sends any request once, and returns the body of its answer.
-    pub(super) fn call(&self, (method, path, mut body): Ask<'_>) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+    pub(super) fn call(&self, (method, path, mut body): Ask<'_>) -> Answer<Vec<u8>> {
         let bytes = body.len() as u64;
         self.read_answer((method, path, &mut body, bytes), self.answer_timeout)
     }
 
     /// Like [`Consul::call`], for the PUT of a snapshot of this many bytes.
-    pub(super) fn upload(
-        &self,
-        path: &str,
-        source: &mut dyn Read,
-        bytes: u64,
-    ) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+    pub(super) fn upload(&self, path: &str, source: &mut dyn Read, bytes: u64) -> Answer<Vec<u8>> {
         self.read_answer(("PUT", path, source, bytes), SNAPSHOT_TIMEOUT)
     }
 
     /// Lets `read` take a snapshot while it arrives.
-    pub(super) fn download<T>(
-        &self,
-        path: &str,
-        read: impl FnOnce(&mut dyn Read) -> Result<T, Failure>,
-    ) -> Result<Result<T, Refusal>, Failure> {
+    pub(super) fn download<T>(&self, path: &str, read: impl FnOnce(&mut dyn Read) -> Result<T, Failure>) -> Answer<T> {
         // The archive's reader has its own limit.
         match self.open(("GET", path, &[]), SNAPSHOT_TIMEOUT, u64::MAX)? {
             Ok(mut body) => read(&mut body).map(Ok),
@@ -119,7 +113,7 @@ impl Consul {
         }
     }
 
-    fn read_answer(&self, request: Request<'_>, limit: Duration) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+    fn read_answer(&self, request: Request<'_>, limit: Duration) -> Answer<Vec<u8>> {
         let path = request.1;
         match self.open_once(request, limit, JSON_BYTES_MAX)? {
             Ok(mut body) => body.body_start(u64::MAX).map(Ok).map_err(|error| self.unreached(path, &error)),
@@ -128,11 +122,7 @@ impl Consul {
     }
 
     /// Passes the items of a list to `each` while they arrive. Returns the refusal, if there is one.
-    pub(super) fn each(
-        &self,
-        path: &str,
-        each: &mut dyn FnMut(Value) -> Result<(), Failure>,
-    ) -> Result<Result<(), Refusal>, Failure> {
+    pub(super) fn each(&self, path: &str, each: &mut dyn FnMut(Value) -> Result<(), Failure>) -> Answer<()> {
         let body = match self.open(("GET", path, &[]), LIST_TIMEOUT, JSON_BYTES_MAX)? {
             Ok(body) => body,
             Err(refusal) => return Ok(Err(refusal)),
@@ -169,12 +159,7 @@ impl Consul {
     }
 
     /// Like [`Consul::open_once`], but waits while Consul limits the rate of requests.
-    fn open(
-        &self,
-        (method, path, body): Ask<'_>,
-        limit: Duration,
-        bytes_max: u64,
-    ) -> Result<Result<Response, Refusal>, Failure> {
+    fn open(&self, (method, path, body): Ask<'_>, limit: Duration, bytes_max: u64) -> Answer<Response> {
         let (until, mut pause) = (Instant::now() + self.answer_timeout / 2, RETRY_PAUSES.0);
         loop {
             match self.open_once((method, path, &mut { body }, body.len() as u64), limit, bytes_max)? {
@@ -186,12 +171,7 @@ impl Consul {
     }
 
     /// Sends a request, and reads the head of its response. Reading fails beyond `bytes_max`.
-    fn open_once(
-        &self,
-        request: Request<'_>,
-        limit: Duration,
-        bytes_max: u64,
-    ) -> Result<Result<Response, Refusal>, Failure> {
+    fn open_once(&self, request: Request<'_>, limit: Duration, bytes_max: u64) -> Answer<Response> {
         let path = request.1;
         let sent = self.send(request, limit, bytes_max);
         let mut response = sent.map_err(|error| self.unreached(path, &client::explained(error)))?;

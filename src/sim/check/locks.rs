@@ -171,7 +171,9 @@ fn check_turns(case: &Case<'_>, path: PathNumber, violations: &mut Vec<String>) 
             let waited =
                 first.returned > second.returned + slack && first.invoked + write.wait > second.returned + slack;
             if waited
-                && let Some((_, other, true, _)) = written(second)
+                && let Some((later, other, true, _)) = written(second)
+                // A call whose wait is over takes a free lock, even one that a new leader keeps for an absent waiter.
+                && (second.invoked + later.wait > second.returned || case.history.is_one_reign(first.invoked, second.returned))
                 && (!ok || other < own)
             {
                 violations.push(format!("had its turn before {first:?}: {second:?}"));

@@ -27,9 +27,6 @@ pub mod api {
     pub mod outcome {
         pub use crate::api::outcome::{Effect, Outcome, Resolved};
     }
-    pub mod quotas {
-        pub use crate::api::quotas::Quotas;
-    }
     pub mod session {
         pub use crate::api::session::{DEFAULT_TTL, MAX_TTL, MIN_TTL};
     }
@@ -68,7 +65,7 @@ pub mod cli {
 pub mod config {
     pub use crate::config::{Assignment, Config, Overrides};
     pub mod keys {
-        pub use crate::config::keys::{KEYS, Key, Kind, Unsupported, WhenUnset};
+        pub use crate::config::keys::{Halves, KEYS, Key, Kind, OnReload, Unsupported, WhenUnset};
     }
 }
 

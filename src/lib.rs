@@ -156,7 +156,19 @@
 /// `src/api/http/consul/render.rs`. `src/api/http/router.rs` describes the columns. A test then prints the route's line
 /// for `tests/rights.txt`, and others check its parameters, its limit and its permission.
 ///
-/// [`config`] explains how to add a configuration key.
+/// A configuration key takes one row in `config/keys.rs`, and the code that uses it. The row is a field of `Config`, from
+/// which parsing, reloads, `/v1/agent/self` and the split between the halves of `holdfastd agent` follow. The server
+/// reads the field from its `Settings`, and a handler from `ctx.server`. `dns.only_passing` stands in three files:
+///
+/// | File | Contents |
+/// |---|---|
+/// | `config/keys.rs` | the row: description, type, default, effect of a reload, and halves |
+/// | `server/dns/mod.rs` | its use, `settings.dns_only_passing` |
+/// | `edge/consul/settings/table.rs` | a `switch` row, which takes the value from Consul's files at a join or a start |
+///
+/// For `holdfastd agent`, `edge/consul/settings/process.rs` takes Consul's numbers and durations. A key that must be
+/// equal on all servers belongs in `server/peers/rules.rs`. A test fails until holdfastd.toml(5) and the sample in
+/// `packaging/` have the key, but its effect needs a test of your own.
 ///
 /// # Why the source is divided this way
 ///
@@ -171,8 +183,8 @@
 ///
 /// Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
 /// has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines
-/// below [`server`] are built from plain numbers, never from the configuration, so that [`wire`] does not depend on
-/// settings and [`config`] does not depend on any state machine.
+/// below [`server`] are built from plain numbers, so that [`wire`] does not depend on settings and [`config`] does not
+/// depend on any state machine. Only the server and its handlers read the configuration itself.
 ///
 /// # Driving a state machine
 ///

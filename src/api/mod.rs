@@ -308,6 +308,8 @@ pub enum RefusalScope {
 pub struct Ctx {
     /// The server's identity and settings.
     pub server: Arc<ServerInfo>,
+    /// Whether the caller's agent denies what no rule covers, whatever `consul.default_policy` says here.
+    pub denies_by_default: bool,
     /// The leader's `ip:port`; empty if unknown.
     pub leader_rpc_addr: Arc<str>,
     /// ID of this server's cluster; empty until it has one.
@@ -386,10 +388,16 @@ pub struct Ctx {
 }
 
 impl Ctx {
+    /// Whether the caller may do what no rule of Consul's policies covers.
+    pub(crate) fn consul_allows(&self) -> bool {
+        self.server.allows_by_default() && !self.denies_by_default
+    }
+
     /// The context of a server that knows no leader, no other server and no key.
     pub fn new(server: ServerInfo, wall: WallTime) -> Ctx {
         Ctx {
             server: Arc::new(server),
+            denies_by_default: false,
             leader_rpc_addr: "".into(),
             cluster_id: "".into(),
             is_leader: false,

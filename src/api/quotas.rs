@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use crate::config::Quotas;
 use crate::state::State;
 use crate::state::var::usage::VarUsage;
 use crate::wire::class::{ErrorKind, with_status};
@@ -9,17 +10,6 @@ use crate::wire::entry::var::{VarOp, VarOpKind};
 
 use super::ServerInfo;
 use super::answer::HandlerError;
-
-/// The quotas; 0 means unlimited.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Quotas {
-    /// Maximum number of variables in a namespace.
-    pub variables: u64,
-    /// Maximum stored size of a namespace's variable paths and items, in bytes.
-    pub variable_bytes: u64,
-    /// Maximum number of new nodes that one client address may register per hour.
-    pub new_nodes: u64,
-}
 
 impl Quotas {
     /// Returns the fraction of its quota that a namespace uses; 1 means all of it.

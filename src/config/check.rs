@@ -7,10 +7,10 @@ use std::time::Duration;
 use toml::de::{DeArray, DeFloat, DeInteger, DeValue};
 
 use super::keys::{Key, Kind, Unsupported};
+use super::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::host::{TrustedOrigin, not_an_address, split_address};
 use crate::base::network::{Network, ParseNetworkError};
 use crate::base::secret::quoted;
-use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::service::{CheckDefinition, Definition};
 use crate::base::time::parse_duration;
 
@@ -54,17 +54,17 @@ pub(super) enum Checked {
 ///
 /// # Errors
 /// A sentence that says what is wrong.
-pub(super) fn check(key: &Key, value: &DeValue<'_>) -> Result<Checked, String> {
-    match (key.kind, value) {
-        (Kind::Size(..), DeValue::String(text)) => size(key.kind, text),
+pub(super) fn check(name: &str, kind: Kind, value: &DeValue<'_>) -> Result<Checked, String> {
+    match (kind, value) {
+        (Kind::Size(..), DeValue::String(text)) => size(kind, text),
         (kind @ (Kind::Size(..) | Kind::Count(..)), DeValue::Integer(number)) => {
             let number = integer(number)?;
             let found = number.to_string();
             within(kind, u64::try_from(number).map_err(|_| out_of_bounds(kind, &found))?, &found)
         }
-        (Kind::Conns, DeValue::Integer(number)) => conns(key.name, integer(number)?),
-        (Kind::Rate(..), DeValue::Float(number)) => rate(key.kind, float(number)?),
-        (Kind::Rate(..), DeValue::Integer(number)) => rate(key.kind, integer(number)? as f64),
+        (Kind::Conns, DeValue::Integer(number)) => conns(name, integer(number)?),
+        (Kind::Rate(..), DeValue::Float(number)) => rate(kind, float(number)?),
+        (Kind::Rate(..), DeValue::Integer(number)) => rate(kind, integer(number)? as f64),
         (Kind::Flag, DeValue::Boolean(flag)) => Ok(Checked::Flag(*flag)),
         (Kind::Addresses, DeValue::Array(list)) => addresses(list),
         (Kind::Listens, DeValue::Array(list)) => listens(list),
@@ -128,7 +128,7 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
 
 /// Returns the feature that a validated value needs and this build lacks, if any.
 pub(super) fn refused(key: &Key, value: &Checked) -> Option<&'static str> {
-    match (key.later, value) {
+    match (key.unsupported(), value) {
         (Unsupported::Set(what), _) => Some(what),
         (Unsupported::Word(word, what), Checked::Text(text)) if text == word => Some(what),
         _ => None,

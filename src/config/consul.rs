@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::Config;
-use super::reader::Values;
+pub(crate) use super::keys::ConsulTls;
 use crate::base::secret::Token;
 
 /// `cluster.admit`: the servers that may join a cluster.
@@ -19,28 +19,37 @@ pub enum Admit {
     All,
 }
 
-/// The keys that decide how servers find together, and what callers may do.
+impl Admit {
+    pub(super) fn of(word: Option<&str>) -> Admit {
+        match word {
+            Some("file") => Admit::File,
+            Some("all") => Admit::All,
+            _ => Admit::Secret,
+        }
+    }
+}
+
+/// `consul.default_policy`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DefaultPolicy {
+    Deny,
+    Allow,
+}
+
+impl DefaultPolicy {
+    pub(super) fn of(word: Option<&str>) -> DefaultPolicy {
+        if word == Some("allow") { DefaultPolicy::Allow } else { DefaultPolicy::Deny }
+    }
+}
+
+/// The behaviour that only `holdfastd agent` turns on, and no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LikeConsul {
-    /// `cluster.count_any`
-    pub(crate) counts_any: bool,
-    /// `cluster.admit`
-    pub admit: Admit,
-    /// `consul.open`
-    pub(crate) is_open: bool,
-    /// Whether `consul.default_policy` is `allow`.
-    pub(crate) allows_by_default: bool,
-    /// `consul.ui`
-    pub(crate) has_ui: bool,
-    /// `consul.token_only_for_https`
-    pub(crate) token_only_for_https: bool,
-    /// `consul.start_empty`
-    pub(crate) may_start_empty: bool,
-    /// Whether the process joins only a cluster of its own datacenter, and lets every removed server return. No key sets it.
+pub(crate) struct LikeConsul {
+    /// Whether the process joins only a cluster of its own datacenter, and lets every removed server return.
     pub(crate) has_consul_membership: bool,
-    /// Whether this is the agent of `holdfastd agent`, which `agent/join` may tell whom to trust. No key sets it.
+    /// Whether this is the agent of `holdfastd agent`, which `agent/join` may tell whom to trust.
     pub(crate) is_consul_agent: bool,
-    /// Whether the settings of that agent turn ACLs on. No key sets it.
+    /// Whether the settings of that agent turn ACLs on.
     pub(crate) expects_acls: bool,
     /// The ports in the settings of that agent.
     pub(crate) join_ports: JoinPorts,
@@ -91,41 +100,8 @@ pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     text.trim().trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }
 
-impl LikeConsul {
-    pub(super) fn read(values: &Values) -> LikeConsul {
-        LikeConsul {
-            counts_any: values.flag("cluster.count_any"),
-            admit: match values.text("cluster.admit").as_deref() {
-                Some("file") => Admit::File,
-                Some("all") => Admit::All,
-                _ => Admit::Secret,
-            },
-            is_open: values.flag("consul.open"),
-            allows_by_default: values.text("consul.default_policy").as_deref() == Some("allow"),
-            has_ui: values.flag("consul.ui"),
-            token_only_for_https: values.flag("consul.token_only_for_https"),
-            may_start_empty: values.flag("consul.start_empty"),
-            ..LikeConsul::default()
-        }
-    }
-}
-
-/// The files of `listen.consul_https`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ConsulTls {
-    pub(crate) cert_file: Option<PathBuf>,
-    pub(crate) key_file: Option<PathBuf>,
-    /// If this is set, every client needs a certificate from one of these CAs.
-    pub(crate) client_ca_file: Option<PathBuf>,
-}
-
 impl ConsulTls {
     pub(crate) const KEYS: [&str; 3] = ["consul.cert_file", "consul.key_file", "consul.client_ca_file"];
-
-    pub(super) fn read(values: &Values) -> ConsulTls {
-        let [cert_file, key_file, client_ca_file] = ConsulTls::KEYS.map(|key| values.path(key));
-        ConsulTls { cert_file, key_file, client_ca_file }
-    }
 
     /// Returns each key that is set, with its file.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
@@ -180,21 +156,30 @@ pub(crate) const OPEN: &str =
     "the cluster is open: it has no ACLs, so whoever reaches its ports may read and change everything";
 
 impl Config {
+    /// Whether `consul.default_policy` allows what no rule of Consul's policies covers.
+    pub(crate) fn allows_by_default(&self) -> bool {
+        self.default_policy == DefaultPolicy::Allow
+    }
+
+    /// Whether an administrator's snapshot has its keys unencrypted, as under `holdfastd agent`.
+    pub(crate) fn gives_open_snapshots(&self) -> bool {
+        self.is_half
+    }
+
     /// Returns a warning for each door that these keys open on a server.
     pub(super) fn open_doors(&self) -> impl Iterator<Item = String> {
-        let LikeConsul { admit, is_open, allows_by_default, .. } = self.like_consul;
         let doors = [
-            (is_open && !self.acl_enabled, OPEN),
+            (self.is_open && !self.acl_enabled, OPEN),
             (
-                allows_by_default && self.acl_enabled,
+                self.allows_by_default() && self.acl_enabled,
                 "the default policy is allow: callers without a token may read and change keys, sessions and services",
             ),
             (
-                admit == Admit::All,
+                self.admit == Admit::All,
                 "servers are admitted without a secret: whoever reaches the RPC port may join, and read everything",
             ),
             (
-                admit == Admit::File,
+                self.admit == Admit::File,
                 "the key in Consul's encrypt, or in cluster.secret_file, admits servers: its holders can read everything",
             ),
         ];

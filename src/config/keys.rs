@@ -1,15 +1,40 @@
-//! The table of configuration keys: name, type, bounds, default, meaning, and which uses this build does not support.
+//! The table of configuration keys, which declares [`Config`] with one row for each key.
 //!
-//! The parser, the manual page and the sample file are all checked against this table (`tests/library/docs.rs`).
+//! A row is a field whose comment describes the key to users. In parentheses follow the key's name, its [`Kind`], its
+//! default, what a reload does with it ([`OnReload`]), the [`Halves`] of `holdfastd agent` that get it, and optionally
+//! its name in `/v1/agent/self`. `= table` includes the rows of another struct. A field with neither is no key.
+//!
+//! The manual page and the sample files are checked against the rows (`tests/library/docs.rs`).
 
 mod definition;
+mod lookup;
+mod table;
 
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{CONSUL_VALUE_BYTES_MAX, VARIABLE_BYTES_MAX};
-use crate::base::service::recursion::TIMEOUTS;
+use self::Kind::{
+    Address, Addresses, Choice, Conns, Count, Flag, Listen, Listens, Name, NameServers, Names, Networks, Origins, Path,
+    Rate, Services, Size, Span, Text,
+};
+use self::WhenUnset::{Value, Words};
+use self::table::table;
+use super::consul::{Admit, ConsulSources, DefaultPolicy, FormerAgent, GivenSecrets, LikeConsul};
+use super::node::Places;
+use super::node::consul::ConsulFiles;
+use super::reader::Values;
+use super::recursion::TIMEOUTS;
+use super::{CONSUL_VALUE_BYTES_MAX, Url, VARIABLE_BYTES_MAX};
+use crate::base::host::TrustedOrigin;
+use crate::base::network::Network;
+use crate::base::service::{CheckDefinition, Definition};
 
-pub use self::definition::{Key, Kind, Unsupported, WhenUnset};
+pub use self::definition::{Halves, Key, Kind, OnReload, Unsupported, WhenUnset};
+pub use self::lookup::KEYS;
+pub(crate) use self::lookup::{find, is_table, nearest};
+pub(super) use self::table::{Setting, Table};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -19,525 +44,441 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
+const fn millis(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
+}
+
+const ZERO: Duration = Duration::ZERO;
 const DAY: Duration = secs(86_400);
+const YEAR: Duration = secs(365 * 86_400);
 
-const fn key(name: &'static str, kind: Kind, default: &'static str, meaning: &'static str) -> Key {
-    Key { name, kind, default: WhenUnset::Value(default), meaning, later: Unsupported::No }
-}
+const ON: WhenUnset = Value("true");
+const OFF: WhenUnset = Value("false");
+const NONE: WhenUnset = Words("none");
 
-const fn unset(name: &'static str, kind: Kind, words: &'static str, meaning: &'static str) -> Key {
-    Key { name, kind, default: WhenUnset::Words(words), meaning, later: Unsupported::No }
-}
+table! {
+    /// The validated configuration, with defaults filled in.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct Config {
+        /// The name of the server or node, which must be unique in its region.
+        pub name: String = ("name", Name, Words("the host name"), Restart, Server);
+        /// The region to which the process belongs.
+        pub region: String = ("region", Name, Value("\"global\""), Restart, Server);
+        /// The datacenter that the process reports.
+        pub datacenter: String = ("datacenter", Name, Value("\"dc1\""), Restart, Server);
+        /// The directory for the log, the snapshots and the key ring. Relays and agents ignore it.
+        pub data_dir: Option<PathBuf> =
+            ("data_dir", Path, Words("none; needed unless --dev is given"), Restart, Server);
+        /// Whether the process is a server, which keeps the data, or a relay. An agent is a relay with `node.enabled`.
+        pub(crate) role: String = ("role", Choice(&["server", "relay"]), Value("\"server\""), Restart, Server);
+        /// The address of the RPC port, for clients, agents and the other servers.
+        pub listen_rpc: SocketAddr = ("listen.rpc", Listen, Value("\"127.0.0.1:4647\""), Restart, Server);
+        /// The address of the HTTP port.
+        pub listen_http: SocketAddr = ("listen.http", Listen, Value("\"127.0.0.1:4646\""), Restart, Server);
+        /// A second address of the RPC port, for the join lists of Consul's agents.
+        pub(crate) listen_join: Option<SocketAddr> = ("listen.join", Listen, NONE, Restart, Server, "JoinAddress");
+        /// One address, or up to 16, for Consul's API.
+        pub listen_consul: Vec<SocketAddr> = ("listen.consul", Listens, NONE, Restart, Agent, "ConsulAddresses");
+        /// One address, or up to 16, for Consul's API over TLS. It needs `consul.cert_file` and `consul.key_file`.
+        pub(crate) listen_consul_https: Vec<SocketAddr> =
+            ("listen.consul_https", Listens, NONE, Restart, Agent, "ConsulHTTPSAddresses");
+        /// One address, or up to 16, for DNS over UDP and TCP.
+        pub listen_dns: Vec<SocketAddr> = ("listen.dns", Listens, NONE, Restart, Agent, "DNSAddresses");
+        /// The load balancers whose connections begin with a PROXY header of version 2, which names the client.
+        pub proxy_protocol_from: Vec<Network> =
+            ("listen.proxy_protocol_from", Networks, Value("[]"), Applied, Server, "ProxyProtocolFrom");
+        /// The origins whose web pages may use the HTTP port without a token, and further host names of the server.
+        pub http_origins: Vec<TrustedOrigin> =
+            ("listen.http_origins", Origins, Value("[]"), Restart, Both, "HTTPOrigins");
+        /// Whether the HTTP port serves the web page at `/ui/`.
+        pub ui: bool = ("listen.ui", Flag, ON, Restart, Server, "UI");
+        /// A Unix socket on which a relay serves RPC and HTTP.
+        pub listen_unix: Option<PathBuf> = ("listen.unix", Path, NONE, Restart, Agent);
+        /// The RPC address at which other servers and agents are told to reach this server.
+        pub advertise_rpc: Option<String> =
+            ("advertise.rpc", Address, Words("the value of listen.rpc"), Restart, Server);
+        /// The HTTP address that the server announces.
+        pub advertise_http: Option<String> =
+            ("advertise.http", Address, Words("the value of listen.http"), Restart, Server);
+        /// How the servers agree on their log: by Raft, or through a PostgreSQL database.
+        pub(crate) engine: String =
+            ("cluster.engine", Choice(&["raft", "postgres"]), Value("\"raft\""), RestartOfTable, Server);
+        /// The number of servers that must meet to form a new cluster. Set the same value on all servers.
+        pub bootstrap_expect: u64 = ("cluster.bootstrap_expect", Count(0, 7), Value("1"), RestartOfTable, Server);
+        /// Whether any servers that meet may form the cluster, whatever `cluster.join` names.
+        pub(crate) counts_any: bool = ("cluster.count_any", Flag, OFF, Restart, Server, "CountAny");
+        /// The servers that may join: those with the cluster's secret, those with the secret in `cluster.secret_file`,
+        /// or all.
+        pub(crate) admit: Admit =
+            ("cluster.admit", Choice(&["secret", "file", "all"]), Value("\"secret\""), Restart, Server, "Admit");
+        /// The RPC addresses of the region's servers. One that answers is enough.
+        pub join: Vec<String> = ("cluster.join", Addresses, Value("[]"), RestartOfTable, Server);
+        /// The file with the cluster's secret, which a server needs to join.
+        pub secret_file: Option<PathBuf> = ("cluster.secret_file", Path,
+            Words("the systemd credential cluster.secret, if there is one"), RestartOfTable, Server);
+        /// The file with the key that encrypts the key ring and the cluster's secret on disk.
+        pub wrapping_key_file: Option<PathBuf> = ("cluster.wrapping_key_file", Path,
+            Words("the systemd credential cluster.wrapping_key, if there is one"), Restart, Server);
+        /// How long the leader may be silent before the others hold an election. Set the same value on all servers.
+        pub election_timeout: Duration = ("cluster.election_timeout", Span(millis(100), secs(60)),
+            Value("\"500ms\""), RestartOfTable, Server, "ElectionTimeout");
+        /// How long a server may be silent before it is removed, if the cluster can do without it. `0s` means never.
+        pub dead_server_after: Duration = ("cluster.dead_server_after", Span(ZERO, YEAR),
+            Value("\"72h\""), RestartOfTable, Server, "DeadServerAfter");
+        /// How long one sync may take before a server reports a stalled disk and stops leading.
+        pub stalled_sync: Duration = ("cluster.stalled_sync", Span(millis(100), secs(3600)),
+            Value("\"10s\""), RestartOfTable, Server, "StalledSync");
+        /// The disk space to keep free, in addition to the space for a snapshot. 0 turns the check off.
+        pub min_free_bytes: u64 =
+            ("cluster.min_free_space", Size(0, 1024 * GIB), Value("\"64MiB\""), RestartOfTable, Server, "MinFreeBytes");
+        /// The number of log entries after which the servers compare their states. 0 turns the comparison off.
+        pub digest_entries: u64 = ("cluster.digest_entries", Count(0, 1_000_000_000),
+            Value("100000"), RestartOfTable, Server, "DigestEntries");
+        /// `None` for the engine raft.
+        pub postgres: Option<PostgresConfig> = table;
+        /// The RPC addresses of some servers of the region of that name.
+        pub regions: Vec<(String, Vec<String>)> = ("regions.*", Addresses, NONE, RestartOfTable, Server, "Regions");
+        /// How long a request waits for a leader.
+        pub hold_timeout: Duration =
+            ("rpc.hold_timeout", Span(ZERO, secs(600)), Value("\"5s\""), Restart, Both, "HoldTimeout");
+        /// The longest wait of a blocking query.
+        pub max_query_time: Duration =
+            ("rpc.max_query_time", Span(millis(1), DAY), Value("\"300s\""), Restart, Both, "MaxQueryTime");
+        /// How long a blocking query waits if it asks for no time. It must not exceed `rpc.max_query_time`.
+        pub default_query_time: Duration =
+            ("rpc.default_query_time", Span(millis(1), DAY), Value("\"300s\""), Restart, Both, "DefaultQueryTime");
+        /// How long a client may take for its first byte on the RPC port, and again for TLS. `0s` means no limit.
+        pub handshake_timeout: Duration =
+            ("rpc.handshake_timeout", Span(ZERO, secs(600)), Value("\"5s\""), Restart, Both, "HandshakeTimeout");
+        /// The number of threads that one client may use at once for lists and large requests. 0 means one per core.
+        pub handler_threads: usize =
+            ("rpc.handler_threads", Count(0, 1024), Value("0"), Restart, Both, "HandlerThreads");
+        /// The largest RPC request. Set the same value on all servers and relays.
+        pub max_message_bytes: usize =
+            ("rpc.max_message", Size(64 * KIB, 64 * MIB), Value("\"16MiB\""), Restart, Both, "MaxMessageBytes");
+        /// How long a graceful shutdown waits for open requests.
+        pub drain_timeout: Duration =
+            ("rpc.drain_timeout", Span(ZERO, secs(3600)), Value("\"10s\""), Restart, Both, "DrainTimeout");
+        /// How long an unused connection to a server stays open.
+        pub pool_idle_timeout: Duration =
+            ("rpc.pool_idle_timeout", Span(secs(1), DAY), Value("\"2m\""), Restart, Both, "PoolIdleTimeout");
+        /// The largest size of a variable's names and values together.
+        pub variables_max_bytes: usize = ("variables.max_size", Size(KIB, VARIABLE_BYTES_MAX as u64),
+            Value("\"64KiB\""), Restart, Server, "VariablesMaxBytes");
+        /// The number of versions that are kept of each variable. 0 turns the history off, and erases it.
+        pub history_versions: u64 =
+            ("variables.history_versions", Count(0, 100), Value("10"), Restart, Server, "VariablesHistoryVersions");
+        /// How long a version is kept after it was replaced or deleted. `0s` turns the history off, and erases it.
+        pub history_time: Duration =
+            ("variables.history_time", Span(ZERO, YEAR), Value("\"720h\""), Restart, Server, "VariablesHistoryTime");
+        /// The shortest TTL of a lock.
+        pub locks_min_ttl: Duration =
+            ("locks.min_ttl", Span(secs(2), DAY), Value("\"10s\""), Restart, Server, "LocksMinTTL");
+        /// The namespace whose rules and quotas apply to Consul's keys, and whose services Consul's API and DNS show.
+        pub consul_namespace: String =
+            ("consul.namespace", Name, Value("\"default\""), Restart, Both, "ConsulNamespace");
+        /// Whether every caller of the Consul port counts as local, as in Consul.
+        pub(crate) is_open: bool = ("consul.open", Flag, OFF, Restart, Both, "ConsulOpen");
+        /// Whether Consul's routes deny or allow what no rule covers, also for callers without a token.
+        pub(crate) default_policy: DefaultPolicy = ("consul.default_policy", Choice(&["deny", "allow"]),
+            Value("\"deny\""), Restart, Both, "ConsulDefaultPolicy");
+        /// Whether the Consul port serves the web page at `/ui/`.
+        pub(crate) consul_ui: bool = ("consul.ui", Flag, OFF, Restart, Agent, "ConsulUI");
+        /// Whether `holdfastd agent` starts a new server although its data directory has the data of a Consul server.
+        pub(crate) may_start_empty: bool = ("consul.start_empty", Flag, OFF, Restart, Both, "ConsulStartEmpty");
+        /// The zone that DNS serves.
+        pub(crate) dns_domain: String = ("dns.domain", Text, Value("\"consul\""), Restart, Agent, "DNSDomain");
+        /// How long resolvers may keep a record, in whole seconds.
+        pub(crate) dns_ttl: Duration = ("dns.ttl", Span(ZERO, DAY), Value("\"0s\""), Restart, Agent, "DNSTTL");
+        /// Whether a partial DNS answer over UDP has the truncation flag.
+        pub(crate) dns_truncates: bool = ("dns.truncate", Flag, OFF, Restart, Agent, "DNSTruncate");
+        /// Whether DNS leaves out the instances that have a warning.
+        pub(crate) dns_only_passing: bool = ("dns.only_passing", Flag, OFF, Restart, Agent, "DNSOnlyPassing");
+        /// The keys about names outside the zone.
+        pub recursion: RecursionOptions = table;
+        /// The file with the token that DNS uses to read services.
+        pub dns_token_file: Option<PathBuf> = ("dns.token_file", Path, NONE, Applied, Agent, "DNSTokenFile");
+        /// The file with the token that local callers of the Consul port get if they send none.
+        pub consul_token_file: Option<PathBuf> = ("consul.token_file", Path, NONE, Applied, Agent, "ConsulTokenFile");
+        /// Whether only the local callers of `listen.consul_https` get the token of `consul.token_file`.
+        pub(crate) token_only_for_https: bool =
+            ("consul.token_only_for_https", Flag, OFF, Restart, Agent, "ConsulTokenOnlyForHTTPS");
+        pub(crate) consul_tls: ConsulTls = table;
+        /// The networks whose callers count as local at the Consul port. They may register services, and get its token.
+        pub(crate) local_networks: Vec<Network> =
+            ("consul.local_networks", Networks, Value("[]"), Restart, Agent, "ConsulLocalNetworks");
+        /// The largest value of a Consul key, and the largest body of a transaction.
+        pub consul_max_value_bytes: usize = ("consul.max_value_size", Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),
+            Value("\"512KiB\""), Restart, Both, "ConsulMaxValueSize");
+        /// The memory for past events. The server uses more to keep 20,000 events, but at most 1/32 of `limits.memory`.
+        pub events_buffer_bytes: usize =
+            ("events.buffer", Size(MIB, 4 * GIB), Value("\"32MiB\""), Restart, Server, "EventsBufferBytes");
+        /// How many RPC connections one client may have. 0 means no limit.
+        pub rpc_max_conns_per_client: usize = ("limits.rpc_max_conns_per_client", Conns, Value("100"), Applied, Server);
+        /// How many HTTP connections one client may have. 0 means no limit.
+        pub http_max_conns_per_client: usize =
+            ("limits.http_max_conns_per_client", Conns, Value("100"), Applied, Server);
+        /// How many connections one client may have to the Consul port. 0 means no limit.
+        pub consul_max_conns_per_client: usize =
+            ("limits.consul_max_conns_per_client", Conns, Value("1000"), Applied, Agent, "ConsulMaxConnsPerClient");
+        pub(crate) quotas: Quotas = table;
+        /// The memory that the process plans to use. With 0, it takes the limit of the machine or its cgroup.
+        pub memory_bytes: usize = ("limits.memory", Size(0, 1024 * GIB), Value("0"), Restart, Both, "MemoryBytes");
+        /// The keys about certificates.
+        pub tls: TlsConfig = table;
+        /// Whether clients need a token. A relay follows the setting of its servers.
+        pub acl_enabled: bool = ("acl.enabled", Flag, OFF, Restart, Server);
+        /// The file with the secret of a management token, which the leader creates unless it exists.
+        pub(crate) initial_token_file: Option<PathBuf> =
+            ("acl.initial_token_file", Path, NONE, Restart, Server, "InitialTokenFile");
+        /// The longest lifetime of a new token that expires.
+        pub max_token_ttl: Duration = ("acl.max_token_ttl", Span(secs(60), secs(87_600 * 3600)),
+            Value("\"24h\""), Restart, Server, "MaxTokenTTL");
+        /// How long an agent may be silent before its instances become unhealthy.
+        pub heartbeat_unlist_after: Duration =
+            ("heartbeat.unlist_after", Span(secs(2), DAY), Value("\"4s\""), RestartOfTable, Server, "UnlistAfter");
+        /// How long services keep their last instances when all agents fall silent together.
+        pub heartbeat_keep_for: Duration =
+            ("heartbeat.keep_for", Span(ZERO, secs(720 * 3600)), Value("\"5m\""), RestartOfTable, Server, "KeepFor");
+        /// The shortest interval between heartbeats that the leader asks for.
+        pub heartbeat_min_ttl: Duration =
+            ("heartbeat.min_ttl", Span(millis(100), DAY), Value("\"10s\""), RestartOfTable, Server);
+        /// How late a heartbeat may be before its node is marked as down.
+        pub heartbeat_grace: Duration = ("heartbeat.grace", Span(ZERO, DAY), Value("\"10s\""), RestartOfTable, Server);
+        /// The highest rate of heartbeats of the whole fleet, to which the leader fits their interval. 0 means no
+        /// limit.
+        pub heartbeat_max_per_second: f64 =
+            ("heartbeat.max_per_second", Rate(0.0, 1e6), Value("50.0"), RestartOfTable, Server);
+        /// How long a new leader waits for each node's first heartbeat.
+        pub heartbeat_failover_ttl: Duration =
+            ("heartbeat.failover_ttl", Span(millis(100), DAY), Value("\"300s\""), RestartOfTable, Server);
+        /// How long a node may be down before the leader removes it with its instances. `0s` means never.
+        pub heartbeat_purge_after: Duration =
+            ("heartbeat.purge_after", Span(ZERO, YEAR), Value("\"0s\""), Restart, Server);
+        /// `None` for a server.
+        pub relay: Option<RelayConfig> = table;
+        pub(crate) node: NodeConfig = table;
+        /// Whether metrics are offered in Prometheus' format.
+        pub prometheus: bool = ("telemetry.prometheus", Flag, ON, Restart, Server);
+        /// The file for the audit log, or `stderr`.
+        pub audit_file: Option<PathBuf> = ("audit.file", Path, NONE, Restart, Server);
+        /// Whether the process bounds the audit log by deleting its oldest lines. With `audit.enforce`, it never does.
+        pub(crate) rotates_audit: bool = ("audit.rotate", Flag, ON, Restart, Server, "AuditRotate");
+        /// Whether a server runs a write, or a call that hands out secrets, only after its audit line is on disk.
+        pub(crate) enforces_audit: bool = ("audit.enforce", Flag, OFF, Restart, Server, "AuditEnforce");
+        /// How often each server takes a backup: at least `1s`, or `0s` for never.
+        pub backup_every: Duration =
+            ("backup.every", Span(ZERO, YEAR), Value("\"0s\""), Applied, Server, "BackupEvery");
+        /// How many good backups are kept.
+        pub backup_keep: usize = ("backup.keep", Count(1, 1000), Value("7"), Applied, Server, "BackupKeep");
+        /// The directory for the backups.
+        pub backup_dir: Option<PathBuf> =
+            ("backup.dir", Path, Words("the directory backups in data_dir"), Restart, Server, "BackupDir");
 
-const LEASE: Unsupported = Unsupported::Set("[cluster.postgres]");
-
-/// Marks a key of the postgres engine as unsupported in builds without that engine.
-const fn postgres(key: Key, later: Unsupported) -> Key {
-    if cfg!(feature = "postgres") { key } else { Key { later, ..key } }
-}
-
-/// All keys, in the order of the manual page.
-pub const KEYS: &[Key] = &[
-    unset("name", Kind::Name, "the host name", "The server's name, unique in its region"),
-    key("region", Kind::Name, "\"global\"", "The region that the server belongs to"),
-    key("datacenter", Kind::Name, "\"dc1\"", "The datacenter that the server says it is in"),
-    unset(
-        "data_dir",
-        Kind::Path,
-        "none; needed unless --dev is given",
-        "The directory of the log, the snapshots and the key ring",
-    ),
-    key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
-    key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
-    key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
-    unset(
-        "listen.join",
-        Kind::Listen,
-        "none",
-        "A second address of the RPC port, for the join lists of Consul's agents",
-    ),
-    unset("listen.consul", Kind::Listens, "none", "Where the port for Consul's API listens"),
-    unset("listen.consul_https", Kind::Listens, "none", "Where Consul's API is served over TLS"),
-    unset("listen.dns", Kind::Listens, "none", "Where DNS listens"),
-    key(
-        "listen.proxy_protocol_from",
-        Kind::Networks,
-        "[]",
-        "Balancers, whose connections to either port must begin with a PROXY header of version 2",
-    ),
-    key(
-        "listen.http_origins",
-        Kind::Origins,
-        "[]",
-        "Web pages of other origins that may use the HTTP port without a token, and further names of the server",
-    ),
-    key("listen.ui", Kind::Flag, "true", "Whether the HTTP port serves a web page at /ui/"),
-    unset(
-        "listen.unix",
-        Kind::Path,
-        "none",
-        "A socket of a relay for programs on the same machine, for both protocols",
-    ),
-    unset("advertise.rpc", Kind::Address, "the value of listen.rpc", "The RPC address that the server advertises"),
-    unset("advertise.http", Kind::Address, "the value of listen.http", "The HTTP address that the server advertises"),
-    postgres(
-        key("cluster.engine", Kind::Choice(&["raft", "postgres"]), "\"raft\"", "How servers agree"),
-        Unsupported::Word("postgres", "engine \"postgres\""),
-    ),
-    key("cluster.bootstrap_expect", Kind::Count(0, 7), "1", "How many servers found the cluster"),
-    key(
-        "cluster.count_any",
-        Kind::Flag,
-        "false",
-        "Whether any servers that link up found the cluster, whatever cluster.join names",
-    ),
-    key("cluster.admit", Kind::Choice(&["secret", "file", "all"]), "\"secret\"", "Which servers may join"),
-    key("cluster.join", Kind::Addresses, "[]", "RPC addresses of other servers of the region"),
-    unset(
-        "cluster.secret_file",
-        Kind::Path,
-        "the systemd credential cluster.secret, if there is one",
-        "The file with the cluster's secret, for a server that is to join",
-    ),
-    unset(
-        "cluster.wrapping_key_file",
-        Kind::Path,
-        "the systemd credential cluster.wrapping_key, if there is one",
-        "The file with the key that encrypts the key ring on disk",
-    ),
-    key(
-        "cluster.election_timeout",
-        Kind::Span(Duration::from_millis(100), secs(60)),
-        "\"500ms\"",
-        "How long a leader may be silent before another is elected; the same on all servers",
-    ),
-    key(
-        "cluster.dead_server_after",
-        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
-        "\"72h\"",
-        "How long a server may be silent before it is removed, where the others can do without it; 0s: never removed or replaced",
-    ),
-    key(
-        "cluster.stalled_sync",
-        Kind::Span(Duration::from_millis(100), secs(3600)),
-        "\"10s\"",
-        "How long a write to the disk may take before a leader hands over",
-    ),
-    key(
-        "cluster.min_free_space",
-        Kind::Size(0, 1024 * GIB),
-        "\"64MiB\"",
-        "Space kept free on the disk of data_dir, beside that for a snapshot; 0 for none",
-    ),
-    key(
-        "cluster.digest_entries",
-        Kind::Count(0, 1_000_000_000),
-        "100000",
-        "Entries of the log between two comparisons of the servers' states; 0 for none",
-    ),
-    postgres(
-        unset(
-            "cluster.postgres.url",
-            Kind::Url,
-            "the systemd credential postgres.url, if there is one",
-            "The database of the postgres engine",
-        ),
-        LEASE,
-    ),
-    postgres(key("cluster.postgres.schema", Kind::Name, "\"holdfast\"", "The schema that its tables are in"), LEASE),
-    postgres(
-        key(
-            "cluster.postgres.lease_duration",
-            Kind::Span(secs(1), DAY),
-            "\"10s\"",
-            "How long a lease of leadership lasts",
-        ),
-        LEASE,
-    ),
-    postgres(
-        key(
-            "cluster.postgres.lease_refresh",
-            Kind::Span(Duration::from_millis(10), DAY),
-            "\"1s\"",
-            "How often the leader renews its lease; at most half of lease_duration",
-        ),
-        LEASE,
-    ),
-    unset("regions.*", Kind::Addresses, "none", "RPC addresses of servers of the region of that name"),
-    key(
-        "rpc.hold_timeout",
-        Kind::Span(Duration::ZERO, secs(600)),
-        "\"5s\"",
-        "How long a request waits for a leader before it fails",
-    ),
-    key(
-        "rpc.max_query_time",
-        Kind::Span(Duration::from_millis(1), DAY),
-        "\"300s\"",
-        "How long a blocking query waits at most, whatever it asks for",
-    ),
-    key(
-        "rpc.default_query_time",
-        Kind::Span(Duration::from_millis(1), DAY),
-        "\"300s\"",
-        "How long a blocking query waits that names no time",
-    ),
-    key(
-        "rpc.handshake_timeout",
-        Kind::Span(Duration::ZERO, secs(600)),
-        "\"5s\"",
-        "How long a connection may take to say what it speaks, and again for TLS; 0s for ever",
-    ),
-    key(
-        "rpc.handler_threads",
-        Kind::Count(0, 1024),
-        "0",
-        "Threads that any one client's requests may take, with one more for the others; 0 for one a core",
-    ),
-    key("rpc.max_message", Kind::Size(64 * KIB, 64 * MIB), "\"16MiB\"", "The size of one request"),
-    key(
-        "rpc.drain_timeout",
-        Kind::Span(Duration::ZERO, secs(3600)),
-        "\"10s\"",
-        "How long a graceful shutdown may take",
-    ),
-    key(
-        "rpc.pool_idle_timeout",
-        Kind::Span(secs(1), DAY),
-        "\"2m\"",
-        "How long a connection to another server is kept without a call",
-    ),
-    key("variables.max_size", Kind::Size(KIB, VARIABLE_BYTES_MAX as u64), "\"64KiB\"", "The size of one variable"),
-    key("variables.history_versions", Kind::Count(0, 100), "10", "How many versions of a variable are kept"),
-    key(
-        "variables.history_time",
-        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
-        "\"720h\"",
-        "How long a version is kept after it was replaced",
-    ),
-    key("locks.min_ttl", Kind::Span(secs(2), DAY), "\"10s\"", "The shortest TTL of a lock"),
-    key(
-        "consul.namespace",
-        Kind::Name,
-        "\"default\"",
-        "The namespace whose policies and quotas apply to Consul's keys",
-    ),
-    key(
-        "consul.open",
-        Kind::Flag,
-        "false",
-        "Whether every caller of the Consul port counts as a local one, as in Consul",
-    ),
-    key(
-        "consul.default_policy",
-        Kind::Choice(&["deny", "allow"]),
-        "\"deny\"",
-        "What Consul's routes permit a caller without a token",
-    ),
-    key("consul.ui", Kind::Flag, "false", "Whether the Consul port serves the web page at /ui/"),
-    key("consul.start_empty", Kind::Flag, "false", "Whether holdfastd agent starts a new server beside Consul's data"),
-    key("dns.domain", Kind::Text, "\"consul\"", "The zone that DNS serves"),
-    key("dns.ttl", Kind::Span(secs(0), DAY), "\"0s\"", "How long resolvers may keep the records of DNS"),
-    key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
-    key("dns.only_passing", Kind::Flag, "false", "Whether DNS leaves out the instances that have a warning"),
-    key("dns.recursors", Kind::NameServers, "[]", "The name servers that DNS asks for names outside its zone"),
-    key(
-        "dns.recursor_timeout",
-        Kind::Span(*TIMEOUTS.start(), *TIMEOUTS.end()),
-        "\"2s\"",
-        "How long DNS waits for the reply of a recursor",
-    ),
-    unset(
-        "dns.forward_for",
-        Kind::Networks,
-        "loopback and private networks, without the gateways",
-        "The networks whose questions outside the zone are forwarded",
-    ),
-    unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
-    unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
-    key(
-        "consul.token_only_for_https",
-        Kind::Flag,
-        "false",
-        "Whether only the clients of listen.consul_https get that token",
-    ),
-    unset("consul.cert_file", Kind::Path, "none", "The certificate of listen.consul_https, PEM"),
-    unset("consul.key_file", Kind::Path, "none", "The key of that certificate, PEM"),
-    unset(
-        "consul.client_ca_file",
-        Kind::Path,
-        "none",
-        "The CAs from which that port's clients need a certificate, PEM",
-    ),
-    key(
-        "consul.local_networks",
-        Kind::Networks,
-        "[]",
-        "Networks whose callers register and get that token as local ones do",
-    ),
-    unset("enrolment.dir", Kind::Path, "none", "The directory of the key and certificates that are renewed"),
-    key(
-        "consul.max_value_size",
-        Kind::Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),
-        "\"512KiB\"",
-        "The size of the value of a Consul key, and of a transaction",
-    ),
-    key(
-        "events.buffer",
-        Kind::Size(MIB, 4 * GIB),
-        "\"32MiB\"",
-        "How much is kept of past events; at least 20,000 if memory allows",
-    ),
-    key(
-        "limits.rpc_max_conns_per_client",
-        Kind::Conns,
-        "100",
-        "RPC connections of one client address, or of one certificate there; 0 for no limit",
-    ),
-    key(
-        "limits.http_max_conns_per_client",
-        Kind::Conns,
-        "100",
-        "HTTP connections of one client address, or of one certificate there; 0 for no limit",
-    ),
-    key(
-        "limits.consul_max_conns_per_client",
-        Kind::Conns,
-        "1000",
-        "Connections to the Consul port of one client address, or of one certificate there; 0 for no limit",
-    ),
-    key(
-        "limits.variables_per_namespace",
-        Kind::Count(0, 1_000_000_000),
-        "1000000",
-        "How many variables one namespace may have; 0 for no limit",
-    ),
-    key(
-        "limits.variable_bytes_per_namespace",
-        Kind::Size(0, 1024 * GIB),
-        "\"1GiB\"",
-        "How many bytes the variables of one namespace may take; 0 for no limit",
-    ),
-    key(
-        "limits.new_nodes_per_client",
-        Kind::Count(0, 1_000_000_000),
-        "10000",
-        "How many new nodes one client address may register in an hour; 0 for no limit",
-    ),
-    key(
-        "limits.memory",
-        Kind::Size(0, 1024 * GIB),
-        "0",
-        "The memory that the process may use; 0 for the limit of the system",
-    ),
-    key("tls.rpc", Kind::Flag, "false", "Whether the RPC port demands TLS"),
-    key("tls.http", Kind::Flag, "false", "Whether the HTTP port speaks TLS only"),
-    unset("tls.ca_file", Kind::Path, "none", "Certificates of the CAs that peers are checked against, PEM"),
-    unset("tls.cert_file", Kind::Path, "none", "The server's certificate and any intermediate certificates, PEM"),
-    unset("tls.key_file", Kind::Path, "none", "The key of that certificate, PEM"),
-    unset(
-        "tls.verify_server_hostname",
-        Kind::Flag,
-        "the value of tls.rpc",
-        "Whether servers must show a certificate for server.REGION.nomad to one another",
-    ),
-    key("tls.rpc_upgrade_mode", Kind::Flag, "false", "Whether plain connections are let in beside TLS for a while"),
-    unset("tls.crl_file", Kind::Path, "none", "Revoked certificates, PEM"),
-    key("tls.verify_https_client", Kind::Flag, "false", "Whether HTTP clients need a certificate too"),
-    key("tls.trusted_relays", Kind::Names, "[]", "Certificate names of the relays that may say who their callers are"),
-    key("tls.http_names", Kind::Names, "[]", "Further names and addresses in the certificate of an enrolled server"),
-    unset("tls.http_cert_file", Kind::Path, "none", "A second certificate for HTTPS, as from a public CA, PEM"),
-    unset("tls.http_key_file", Kind::Path, "none", "The key of that certificate, PEM"),
-    key("acl.enabled", Kind::Flag, "false", "Whether callers need a token"),
-    unset(
-        "acl.initial_token_file",
-        Kind::Path,
-        "none",
-        "The file with the secret of a management token that the leader creates",
-    ),
-    key(
-        "acl.max_token_ttl",
-        Kind::Span(secs(60), secs(87_600 * 3600)),
-        "\"24h\"",
-        "The longest lifetime of a new token that expires",
-    ),
-    key(
-        "heartbeat.unlist_after",
-        Kind::Span(secs(2), DAY),
-        "\"4s\"",
-        "How long a node agent may be silent before its instances are unhealthy",
-    ),
-    key(
-        "heartbeat.keep_for",
-        Kind::Span(Duration::ZERO, secs(720 * 3600)),
-        "\"5m\"",
-        "How long a service keeps its last instances when all node agents fall silent together",
-    ),
-    key(
-        "heartbeat.min_ttl",
-        Kind::Span(Duration::from_millis(100), DAY),
-        "\"10s\"",
-        "The shortest time after which a node is asked to beat again",
-    ),
-    key("heartbeat.grace", Kind::Span(Duration::ZERO, DAY), "\"10s\"", "How late a heartbeat may be"),
-    key(
-        "heartbeat.max_per_second",
-        Kind::Rate(0.0, 1e6),
-        "50.0",
-        "Heartbeats a second that the whole fleet is spread over, where min_ttl allows",
-    ),
-    key(
-        "heartbeat.failover_ttl",
-        Kind::Span(Duration::from_millis(100), DAY),
-        "\"300s\"",
-        "How long a new leader waits for each node's first heartbeat",
-    ),
-    key(
-        "heartbeat.purge_after",
-        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
-        "\"0s\"",
-        "How long a node may be down before it is removed; 0s for ever",
-    ),
-    key(
-        "relay.servers",
-        Kind::Addresses,
-        "[]",
-        "RPC addresses of servers that a relay begins with; it learns the others",
-    ),
-    unset(
-        "relay.token_file",
-        Kind::Path,
-        "none",
-        "The file with the relay's token, which it needs for its client session if the servers have ACLs",
-    ),
-    unset(
-        "relay.cert_file",
-        Kind::Path,
-        "the value of tls.cert_file",
-        "The certificate that a relay shows to servers, PEM",
-    ),
-    unset("relay.key_file", Kind::Path, "the value of tls.key_file", "The key of that certificate, PEM"),
-    key(
-        "relay.proxy_protocol",
-        Kind::Flag,
-        "false",
-        "Whether connections to servers begin with a PROXY header; true where they list the relay as a balancer",
-    ),
-    key("relay.migrate", Kind::Flag, "true", "Whether calls and streams are taken to another server when theirs ends"),
-    key(
-        "relay.transfer_timeout",
-        Kind::Span(secs(1), secs(600)),
-        "\"15s\"",
-        "How long a stream may take to be taken up by another server",
-    ),
-    key(
-        "relay.replay_buffer",
-        Kind::Size(64 * KIB, 64 * MIB),
-        "\"1MiB\"",
-        "The size of a write up to which it is kept and sent again",
-    ),
-    key("relay.stale_lookups", Kind::Flag, "true", "Whether lookups of services get old results during an outage"),
-    key("node.enabled", Kind::Flag, "false", "Whether the relay registers its machine as a node"),
-    key("node.state_dir", Kind::Path, "\"/var/lib/holdfast-relay\"", "The directory of the node's ID and secret"),
-    unset("node.address", Kind::Text, "the machine's address towards the servers", "The node's IP address"),
-    unset("node.class", Kind::Name, "none", "The node's class"),
-    key("node.pool", Kind::Name, "\"default\"", "The node's pool"),
-    unset("node.meta.*", Kind::Text, "none", "The node's metadata of that name"),
-    unset("node.token_file", Kind::Path, "none", "The file with the token that may publish the node's services"),
-    unset("node.intro_token_file", Kind::Path, "none", "The file with the node's introduction token"),
-    unset("node.services_dir", Kind::Path, "none", "The directory with one file for each further service"),
-    key("node.allow_commands", Kind::Flag, "false", "Whether the checks in the node's files may run commands"),
-    unset("node.command_user", Kind::Name, "the agent's own user", "The user who runs the commands of checks"),
-    unset("node.service", Kind::Services, "none", "The services that the node publishes"),
-    unset("node.check", Kind::Services, "none", "The checks of the node itself, which count for all its services"),
-    key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
-    unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),
-    key("audit.rotate", Kind::Flag, "true", "Whether the oldest audit lines are deleted when the log is large"),
-    key("audit.enforce", Kind::Flag, "false", "Whether a call runs only after its audit line is on disk"),
-    key(
-        "backup.every",
-        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
-        "\"0s\"",
-        "How often each server takes a backup, at least 1s; 0s for never",
-    ),
-    key("backup.keep", Kind::Count(1, 1000), "7", "How many good backups are kept"),
-    unset("backup.dir", Kind::Path, "the directory backups in data_dir", "Where backups are kept"),
-];
-
-/// The key of that dotted name; any name fits a last part of `*`.
-pub(crate) fn find(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| match key.name.strip_suffix('*') {
-        Some(table) => {
-            // Names of metadata may contain dots.
-            let fits = |rest: &str| !rest.is_empty() && (key.kind == Kind::Text || !rest.contains('.'));
-            name.strip_prefix(table).is_some_and(fits)
-        }
-        None => key.name == name,
-    })
-}
-
-/// True for the dotted name of a table that has keys.
-pub(crate) fn is_table(name: &str) -> bool {
-    KEYS.iter().any(|key| key.name.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
-}
-
-/// Returns the known key or table name that is nearest to an unknown one.
-///
-/// Nearness is the edit distance of the whole dotted names or of their last parts, so that a key in the wrong table
-/// gets the right suggestion.
-pub(crate) fn nearest(name: &str) -> &'static str {
-    let distance = |known: &str| {
-        let whole = strsim::levenshtein(name, known);
-        match (name.rsplit('.').next(), known.rsplit('.').next()) {
-            // Only where the last part says something: short ones are near to anything.
-            (Some(ours), Some(theirs)) if ours.len() > 4 => whole.min(strsim::levenshtein(ours, theirs) + 1),
-            _ => whole,
-        }
-    };
-    names().min_by_key(|known| distance(known)).unwrap_or_default()
-}
-
-/// Names of all tables and keys.
-fn names() -> impl Iterator<Item = &'static str> {
-    let tables = KEYS.iter().flat_map(|key| key.name.match_indices('.').map(|(dot, _)| &key.name[..dot]));
-    tables.chain(KEYS.iter().map(|key| key.name).filter(|name| !name.ends_with('*')))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_unique_and_found() {
-        for (nth, key) in KEYS.iter().enumerate() {
-            assert!(KEYS[nth + 1..].iter().all(|other| other.name != key.name), "{}", key.name);
-            assert_eq!(find(key.name).map(|found| found.name), Some(key.name));
-            assert!(!key.meaning.ends_with('.'), "{}", key.name);
-        }
-        assert_eq!(find("regions.west").map(|key| key.name), Some("regions.*"));
-        assert!(find("regions.").is_none() && find("regions.a.b").is_none() && find("regions").is_none());
-        assert!(is_table("rpc") && is_table("cluster.postgres") && is_table("regions"));
-        assert!(!is_table("rp") && !is_table("name") && !is_table("rpc.hold_timeout"));
+        /// `--log`; `None`: RUST_LOG, or `info`.
+        pub log_filter: Option<String>;
+        /// `--dev`
+        pub dev: bool;
+        /// Whether RPC clients need a certificate with a matching name. They do not while plaintext is also accepted.
+        pub verify_tls_names: bool;
+        pub(crate) like_consul: LikeConsul;
+        pub(crate) given: GivenSecrets;
+        /// Whether the process also runs an agent, if this is a server, or a server, if this is an agent.
+        pub(crate) is_half: bool;
+        /// On such an agent, the server's advertised address and the one at which it listens.
+        pub(crate) own_server: Option<(String, SocketAddr)>;
+        /// A warning for each key whose value contains a placeholder, such as `${STATE}`.
+        pub(crate) placeholders: Vec<String>;
     }
+}
 
-    // R6.25: the nearest known key is named.
-    #[test]
-    fn misspelled_key_suggests_the_nearest_name() {
-        for (unknown, known) in [
-            ("rpc.hold_timout", "rpc.hold_timeout"),
-            ("hold_timeout", "rpc.hold_timeout"),
-            ("limits.max_query_time", "rpc.max_query_time"),
-            ("dataDir", "data_dir"),
-            ("rcp", "rpc"),
-            ("cluster.postgres.uri", "cluster.postgres.url"),
-            ("tls.cafile", "tls.ca_file"),
-            ("telemetry.prometeus", "telemetry.prometheus"),
-            ("heartbeats", "heartbeat"),
-        ] {
-            assert_eq!(nearest(unknown), known, "{unknown}");
-        }
-        for far in ["", "server", "x.y.z", "\u{e4}.\u{e4}"] {
-            assert!(find(nearest(far)).is_some() || is_table(nearest(far)), "{far}");
-        }
+table! {
+    /// `[cluster.postgres]`
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct PostgresConfig {
+        /// The database, in libpq's form: `postgres://USER@HOST:PORT/DATABASE`.
+        pub(crate) url: Option<Url> = ("cluster.postgres.url", Kind::Url,
+            Words("the systemd credential postgres.url, if there is one"), RestartOfTable, Server);
+        /// The schema of the tables. Clusters that share a database need separate schemas.
+        pub(crate) schema: String = ("cluster.postgres.schema", Name, Value("\"holdfast\""), RestartOfTable, Server);
+        /// How long a leader's lease lasts. No server can replace a dead leader until the lease has ended.
+        pub(crate) lease_duration: Duration =
+            ("cluster.postgres.lease_duration", Span(secs(1), DAY), Value("\"10s\""), RestartOfTable, Server);
+        /// How often the leader renews its lease: at most half of `cluster.postgres.lease_duration`.
+        pub(crate) lease_refresh: Duration =
+            ("cluster.postgres.lease_refresh", Span(millis(10), DAY), Value("\"1s\""), RestartOfTable, Server);
+    }
+}
+
+table! {
+    /// The keys of `[dns]` about names outside the zone.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct RecursionOptions {
+        /// Up to 8 name servers, each as IP or IP:PORT, that DNS asks for names outside its zone.
+        pub recursors: Vec<SocketAddr> = ("dns.recursors", NameServers, Value("[]"), Applied, Agent, "DNSRecursors");
+        /// How long DNS waits for the reply of a recursor.
+        pub timeout: Duration = ("dns.recursor_timeout", Span(*TIMEOUTS.start(), *TIMEOUTS.end()),
+            Value("\"2s\""), Applied, Agent, "DNSRecursorTimeout");
+        /// The clients whose questions outside the zone go to the recursors. DNS refuses those of all others.
+        pub forward_for: Option<Vec<Network>> = ("dns.forward_for", Networks,
+            Words("loopback and private networks, without the gateways"), Applied, Agent, "DNSForwardFor");
+    }
+}
+
+table! {
+    /// The files of `listen.consul_https`.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct ConsulTls {
+        /// The certificate of `listen.consul_https` in PEM, followed by any intermediate ones.
+        pub(crate) cert_file: Option<PathBuf> = ("consul.cert_file", Path, NONE, Applied, Agent, "ConsulCertFile");
+        /// The private key of `consul.cert_file`, in PEM.
+        pub(crate) key_file: Option<PathBuf> = ("consul.key_file", Path, NONE, Applied, Agent, "ConsulKeyFile");
+        /// The CAs, in PEM, from one of which every client of `listen.consul_https` needs a certificate.
+        pub(crate) client_ca_file: Option<PathBuf> =
+            ("consul.client_ca_file", Path, NONE, Applied, Agent, "ConsulClientCAFile");
+    }
+}
+
+table! {
+    /// The limits on the shared resources that one namespace or one client address may use. The default has no limits.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct Quotas {
+        /// How many variables one namespace may have. 0 means no limit.
+        pub(crate) variables: u64 = ("limits.variables_per_namespace", Count(0, 1_000_000_000),
+            Value("1000000"), Restart, Server, "VariablesPerNamespace");
+        /// The total size of the variables in one namespace, with their paths and items as stored. 0 means no limit.
+        pub(crate) variable_bytes: u64 = ("limits.variable_bytes_per_namespace", Size(0, 1024 * GIB),
+            Value("\"1GiB\""), Restart, Server, "VariableBytesPerNamespace");
+        /// How many new nodes one address may register in an hour at each server. 0 means no limit.
+        pub(crate) new_nodes: u64 = ("limits.new_nodes_per_client", Count(0, 1_000_000_000),
+            Value("10000"), Restart, Server, "NewNodesPerClient");
+    }
+}
+
+table! {
+    /// `[tls]`, and the other keys whose files are loaded with it.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct TlsConfig {
+        /// Whether the RPC port requires TLS, with certificates on both sides.
+        pub rpc: bool = ("tls.rpc", Flag, OFF, Applied, Server);
+        /// Whether the HTTP port accepts only TLS.
+        pub http: bool = ("tls.http", Flag, OFF, Applied, Server);
+        /// The CAs that verify peers, in PEM.
+        pub(crate) ca_file: Option<PathBuf> = ("tls.ca_file", Path, NONE, Applied, Server);
+        /// The process's certificate in PEM, followed by any intermediate ones.
+        pub(crate) cert_file: Option<PathBuf> = ("tls.cert_file", Path, NONE, Applied, Server);
+        /// The unencrypted private key of `tls.cert_file`, in PEM.
+        pub(crate) key_file: Option<PathBuf> = ("tls.key_file", Path, NONE, Applied, Server);
+        /// Whether servers must show each other a certificate for `server.REGION.nomad`.
+        pub(crate) verify_server_hostname: bool =
+            ("tls.verify_server_hostname", Flag, Words("the value of tls.rpc"), Applied, Server);
+        /// Whether the RPC port also accepts connections without TLS, while a fleet moves to TLS or back.
+        pub(crate) rpc_upgrade_mode: bool = ("tls.rpc_upgrade_mode", Flag, OFF, Applied, Server);
+        /// The certificate revocation lists, in PEM.
+        pub(crate) crl_file: Option<PathBuf> = ("tls.crl_file", Path, NONE, Applied, Server, "CRLFile");
+        /// Whether HTTPS clients need a certificate.
+        pub(crate) verify_https_client: bool =
+            ("tls.verify_https_client", Flag, OFF, Applied, Server, "VerifyHTTPSClient");
+        /// The certificate names of the relays that may tell the servers who their clients are.
+        pub(crate) trusted_relays: Vec<String> =
+            ("tls.trusted_relays", Names, Value("[]"), Applied, Server, "TrustedRelays");
+        pub(crate) https: HttpsConfig = table;
+        /// The directory with the key and certificates from `holdfast init` or `holdfast join`, which the process
+        /// renews.
+        pub enrolment_dir: Option<PathBuf> = ("enrolment.dir", Path, NONE, Refused, Server, "EnrolmentDir");
+        /// The certificate that a relay presents to servers, in PEM. It needs `tls.ca_file`.
+        pub(crate) relay_cert_file: Option<PathBuf> =
+            ("relay.cert_file", Path, Words("the value of tls.cert_file"), Applied, Agent);
+        /// The unencrypted private key of `relay.cert_file`, in PEM.
+        pub(crate) relay_key_file: Option<PathBuf> =
+            ("relay.key_file", Path, Words("the value of tls.key_file"), Applied, Agent);
+
+        /// Whether a relay dials servers with TLS, whatever its own listeners use: true if `tls.ca_file` is set.
+        pub(crate) dials: bool;
+    }
+}
+
+table! {
+    /// The keys of `[tls]` that concern only HTTPS clients.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct HttpsConfig {
+        /// Up to 24 further host names and IP addresses for the certificate of an enrolled server with `tls.http`.
+        pub(crate) names: Vec<String> = ("tls.http_names", Names, Value("[]"), Applied, Server, "HTTPNames");
+        /// A second certificate for HTTPS, as from a public CA, in PEM. Clients that ask for one of its names get it.
+        pub(crate) cert_file: Option<PathBuf> = ("tls.http_cert_file", Path, NONE, Applied, Server, "HTTPCertFile");
+        /// The private key of `tls.http_cert_file`, in PEM.
+        pub(crate) key_file: Option<PathBuf> = ("tls.http_key_file", Path, NONE, Applied, Server, "HTTPKeyFile");
+    }
+}
+
+table! {
+    /// `[relay]`. The default has everything turned off.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct RelayConfig {
+        /// The RPC addresses of the servers to contact first. The relay learns the others from them.
+        pub servers: Vec<String> = ("relay.servers", Addresses, Value("[]"), Applied, Agent);
+        /// With ACLs, the file with the token that lets the relay repeat a write safely. It needs no permissions.
+        pub(crate) token_file: Option<PathBuf> = ("relay.token_file", Path, NONE, Applied, Agent);
+        /// Whether the relay sends PROXY headers. Set it if the servers list the relay in `listen.proxy_protocol_from`.
+        pub(crate) proxy_protocol: bool = ("relay.proxy_protocol", Flag, OFF, Applied, Agent);
+        /// Whether the relay moves requests and streams to another server when theirs stops.
+        pub(crate) migrate: bool = ("relay.migrate", Flag, ON, Applied, Agent);
+        /// How long the relay may take to move an event stream or a blocking query to another server.
+        pub(crate) transfer_timeout: Duration =
+            ("relay.transfer_timeout", Span(secs(1), secs(600)), Value("\"15s\""), Applied, Agent);
+        /// The largest write that the relay keeps to send again.
+        pub(crate) replay_bytes: usize =
+            ("relay.replay_buffer", Size(64 * KIB, 64 * MIB), Value("\"1MiB\""), Applied, Agent);
+        /// Whether lookups of services, over HTTP and DNS, get an earlier result while the leader cannot answer.
+        pub(crate) stale_lookups: bool = ("relay.stale_lookups", Flag, ON, Applied, Agent);
+    }
+}
+
+table! {
+    /// `[node]`
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) struct NodeConfig {
+        /// Whether the relay is an agent, which registers its machine as a node.
+        pub(crate) enabled: bool = ("node.enabled", Flag, OFF, Restart, Agent);
+        /// The directory for the node's ID and secret, and the servers' addresses. Each agent needs its own.
+        pub(crate) state_dir: PathBuf = ("node.state_dir", Path, Value("\"/var/lib/holdfast-relay\""), Restart, Agent);
+        /// The IP address of the node, and of each service that has no address of its own.
+        pub(crate) address: Option<IpAddr> =
+            ("node.address", Text, Words("the machine's address towards the servers"), Restart, Agent);
+        /// The node's class.
+        pub(crate) class: String = ("node.class", Name, NONE, Applied, Agent);
+        /// The node's pool: letters, digits, hyphens and underscores.
+        pub(crate) pool: String = ("node.pool", Name, Value("\"default\""), Restart, Agent);
+        /// The node's metadata of that name. A node has at most 64 values.
+        pub(crate) meta: BTreeMap<String, String> = ("node.meta.*", Text, NONE, Applied, Agent);
+        /// With ACLs, the file with the token that publishes the node's services.
+        pub(crate) token_file: Option<PathBuf> = ("node.token_file", Path, NONE, Applied, Agent);
+        /// The file with an introduction token for the node's registration.
+        pub(crate) intro_token_file: Option<PathBuf> = ("node.intro_token_file", Path, NONE, Applied, Agent);
+        /// A directory with further services: one in each TOML file, and any number in Consul's JSON and HCL files.
+        pub(crate) services_dir: Option<PathBuf> = ("node.services_dir", Path, NONE, Applied, Agent);
+        /// Whether the checks in the node's files may run commands. If not, such a check is always critical.
+        pub(crate) allows_commands: bool = ("node.allow_commands", Flag, OFF, Applied, Agent);
+        /// The user who runs the commands of checks. Only an agent that runs as root can change to another user.
+        pub(crate) command_user: Option<String> =
+            ("node.command_user", Name, Words("the agent's own user"), Applied, Agent);
+        /// The services that the node publishes, each under `[[node.service]]`.
+        pub(crate) services: Vec<Definition> = ("node.service", Services, NONE, Applied, Agent);
+        /// The checks of the machine itself, each under `[[node.check]]`. They count for all its services.
+        pub(crate) checks: Vec<CheckDefinition> = ("node.check", Services, NONE, Applied, Agent);
+
+        /// The reason why no command may run, if every user can change the main configuration.
+        pub(crate) exposed_configuration: Option<String>;
+        /// Consul's files outside `node.services_dir`, which `holdfastd agent` names.
+        pub(crate) sources: ConsulSources;
+        /// The Consul agent that `holdfastd agent` may have replaced.
+        pub(crate) former: Option<FormerAgent>;
+        /// The definitions in all of Consul's files.
+        pub(crate) consul: ConsulFiles;
+        /// The TOML files of that directory that describe a service. Their services are the last ones of `services`.
+        pub(super) service_files: Vec<PathBuf>;
+        /// Its files that may be meant to describe a service, but do not.
+        pub(crate) unused_files: Vec<PathBuf>;
+        pub(super) places: Places;
     }
 }

@@ -1,27 +1,15 @@
-//! The addresses of the listeners, and the warnings about them.
-
-use std::net::SocketAddr;
+//! The warnings about the addresses of the listeners.
 
 use super::Config;
 
 impl Config {
-    /// Returns all addresses of `listen.consul`.
-    pub(crate) fn consul_addresses(&self) -> Vec<SocketAddr> {
-        self.listen_consul.iter().chain(&self.more_consul).copied().collect()
-    }
-
-    /// Returns all addresses of `listen.dns`.
-    pub(crate) fn dns_addresses(&self) -> Vec<SocketAddr> {
-        self.listen_dns.iter().chain(&self.more_dns).copied().collect()
-    }
-
     /// Returns a warning for each address beyond loopback that has no TLS.
     pub(super) fn plaintext_warnings(&self) -> impl Iterator<Item = String> {
         let always = [
             ("listen.rpc", self.listen_rpc, "tls.rpc", self.tls.rpc && !self.tls.rpc_upgrade_mode),
             ("listen.http", self.listen_http, "tls.http", self.tls.http),
         ];
-        let consul = self.consul_addresses().into_iter().map(|at| ("listen.consul", at, "tls.http", self.tls.http));
+        let consul = self.listen_consul.iter().map(|at| ("listen.consul", *at, "tls.http", self.tls.http));
         let open = always.into_iter().chain(consul).filter(|(_, at, _, has_tls)| !has_tls && !at.ip().is_loopback());
         open.map(|(key, address, switch, _)| {
             format!(

@@ -1,6 +1,4 @@
 //! Reads the file and the command line against the table of keys, collecting the values and all errors.
-//!
-//! The file exceeds 500 lines because the checks that span several keys share the reader's values and errors.
 
 pub(crate) mod enrolment;
 mod https;
@@ -109,7 +107,7 @@ impl Reader {
     }
 
     fn read_key(&mut self, key: &Key, name: &str, line: usize, value: &DeValue<'_>) {
-        match check(key, value) {
+        match check(key.name, key.kind, value) {
             Ok(value) => {
                 self.reject_unsupported(key, name, line, &value);
                 self.values.set.insert(name.to_owned(), Set { value, line });

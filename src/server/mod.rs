@@ -194,14 +194,14 @@ impl Server {
             },
             max_value_bytes: settings.consul_max_value_bytes,
             is_beside_server: settings.own_server.is_some(),
-            is_open: settings.like_consul.is_open,
-            token_only_for_https: settings.like_consul.token_only_for_https,
+            is_open: settings.is_open,
+            token_only_for_https: settings.token_only_for_https,
             join_ports: settings.like_consul.join_ports,
             awaits_join: false,
             leader: String::new(),
             lacks_servers: false,
             lacks_acls: settings.relay.is_none() && !settings.acl_enabled,
-            has_ui: settings.like_consul.has_ui,
+            has_ui: settings.consul_ui,
             node: None,
         };
         let relay = RelayRole::new(now, wall, &settings);

@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
-use crate::config::{Admit, LikeConsul};
-use crate::server::io::{ClusterSecrets, Input, Listener, ServerOrder, Settings};
+use crate::config::Admit;
+use crate::server::io::{Input, Listener, ServerOrder, Settings};
 use crate::server::is_made_under;
 use crate::wire::raft::{KeyFile, SecretFile};
 
@@ -150,7 +150,7 @@ impl SimContext {
     }
 
     /// Gives a server the settings of [`Options::forming`], and its present address.
-    pub(super) fn with_forming(&self, host: HostNumber, settings: Settings) -> Settings {
+    pub(super) fn with_forming(&self, host: HostNumber, mut settings: Settings) -> Settings {
         let Some(Forming { shape, special, admit, departures, .. }) = self.options.forming else { return settings };
         let servers = self.options.servers;
         let (expect, named) = match shape {
@@ -162,20 +162,12 @@ impl SimContext {
         };
         let given = if admit == Admit::File { key(self.hosts[host].key_changes) } else { KeyFile::default() };
         let advertise_rpc = address(self.address_number(host));
-        Settings {
-            bootstrap_expect: expect as u64,
-            join: named.map(|host| self.options.host_name(host)).collect(),
-            like_consul: LikeConsul {
-                counts_any: true,
-                admit,
-                has_consul_membership: departures > 0,
-                ..LikeConsul::default()
-            },
-            cluster_secrets: ClusterSecrets { given, ..settings.cluster_secrets.clone() },
-            advertise_http: advertise_rpc.replace(":4647", ":4646"),
-            advertise_rpc,
-            ..settings
-        }
+        settings.bootstrap_expect = expect as u64;
+        settings.join = named.map(|host| self.options.host_name(host)).collect();
+        (settings.counts_any, settings.admit) = (true, admit);
+        settings.like_consul.has_consul_membership = departures > 0;
+        settings.cluster_secrets.given = given;
+        Settings { advertise_http: advertise_rpc.replace(":4647", ":4646"), advertise_rpc, ..settings }
     }
 
     /// Whether the cluster can do without a server for good: it has all its voters, and the names still connect them.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::base::id::ReplicaId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
+use crate::config::{Config, RelayConfig};
 use crate::conn;
 use crate::consensus;
 use crate::consensus::engine::Engine;
@@ -454,7 +455,7 @@ impl Options {
         let founders = (0..self.servers).filter(|other| *other != host).map(address);
         let token = Token(if self.has_logins { ROOT } else { "" }.to_owned());
         let (join, relay) = match self.is_relay(host) {
-            true => (Vec::new(), Some(Relay { servers: founders.collect(), token: token.clone(), ..RELAY })),
+            true => (Vec::new(), Some(Relay { token: token.clone(), ..relay_of(founders.collect()) })),
             false if self.has_database() => (Vec::new(), None),
             false => (founders.collect(), None),
         };
@@ -464,37 +465,16 @@ impl Options {
             false => (self.servers as u64, cluster),
         };
         let (base, has_large_values) = (Settings::for_tests(), self.has_large_values() || self.has_full_memory);
-        Settings {
+        let config = Config {
             name: self.name(host),
-            audit: self.enforces_audit || base.audit,
             enforces_audit: self.enforces_audit,
             acl_enabled: self.has_logins && !self.is_relay(host),
-            initial_token: if self.is_relay(host) { Token::default() } else { token },
-            server_id: server_id(host),
             region: REGION.to_owned(),
-            advertise_rpc: address(host),
-            advertise_http: format!("10.0.0.{}:4646", host + 1),
             bootstrap_expect,
-            relay,
             join,
-            replica: self.replica_id(host),
-            cluster,
-            cluster_secrets: self.cluster_secrets(),
             election_timeout: ELECTION_TIMEOUT,
-            shares_log: self.has_database(),
-            keeps_recovery_key: self.rotations,
             digest_entries: if self.servers == 1 { 0 } else { 16 },
-            conn: conn::Limits {
-                max_message_bytes: self.max_message_bytes(),
-                max_partial_bytes: self.max_message_bytes(),
-                max_unsent_bytes: 1024 * 1024,
-                idle_streams: base.conn.idle_streams.min(self.max_streams / 4),
-                mux: self.mux(),
-                ..base.conn
-            },
-            wait_conns_max: if self.fault == Some(Mutant::QueueBehindWaits) { 0 } else { base.wait_conns_max },
             min_free_bytes: self.floor_bytes(),
-            memory_bytes: self.memory_bytes(host).unwrap_or(base.memory_bytes),
             variables_max_bytes: if has_large_values { 1024 * 1024 } else { base.variables_max_bytes },
             // The servers must keep the same history although their settings differ.
             history_versions: [10, 3, 10, 2, 0, 10, 4][(self.seed % 7 + host as u64) as usize % 7],
@@ -508,8 +488,33 @@ impl Options {
             heartbeat_grace: GRACE,
             heartbeat_failover_ttl: FAILOVER_TTL,
             events_buffer_bytes: 32 * 1024 * 1024,
-            entropy: crate::api::auth::secrets::Entropy([incarnation as u8; 32]),
             locks_min_ttl: Duration::from_secs(2),
+            ..base.config
+        };
+        Settings {
+            config,
+            audit: self.enforces_audit || base.audit,
+            initial_token: if self.is_relay(host) { Token::default() } else { token },
+            server_id: server_id(host),
+            advertise_rpc: address(host),
+            advertise_http: format!("10.0.0.{}:4646", host + 1),
+            relay,
+            replica: self.replica_id(host),
+            cluster,
+            cluster_secrets: self.cluster_secrets(),
+            shares_log: self.has_database(),
+            keeps_recovery_key: self.rotations,
+            conn: conn::Limits {
+                max_message_bytes: self.max_message_bytes(),
+                max_partial_bytes: self.max_message_bytes(),
+                max_unsent_bytes: 1024 * 1024,
+                idle_streams: base.conn.idle_streams.min(self.max_streams / 4),
+                mux: self.mux(),
+                ..base.conn
+            },
+            wait_conns_max: if self.fault == Some(Mutant::QueueBehindWaits) { 0 } else { base.wait_conns_max },
+            memory_bytes: self.memory_bytes(host).unwrap_or(base.memory_bytes),
+            entropy: crate::api::auth::secrets::Entropy([incarnation as u8; 32]),
             seed: self.seed.wrapping_mul(31).wrapping_add(incarnation as u64),
             version: "sim".to_owned(),
             ..base
@@ -517,18 +522,12 @@ impl Options {
     }
 }
 
-/// The settings common to all relays.
-pub(super) const RELAY: Relay = Relay {
-    servers: Vec::new(),
-    token: Token(String::new()),
-    says_who: false,
-    migrates: true,
-    transfer_timeout: Duration::from_secs(15),
-    replay_bytes: 1024 * 1024,
-    stale_lookups: true,
-    known_servers: None,
-    node: None,
-};
+/// Returns the settings of a relay that contacts these servers first.
+pub(super) fn relay_of(servers: Vec<String>) -> Relay {
+    let (transfer_timeout, replay_bytes) = (Duration::from_secs(15), 1024 * 1024);
+    let keys = RelayConfig { servers, transfer_timeout, replay_bytes, ..RelayConfig::default() };
+    RelayConfig { migrate: true, stale_lookups: true, ..keys }.into()
+}
 
 /// A time for which versions are kept that ends within a simulation.
 const SHORT_HISTORY: Duration = Duration::from_secs(8);

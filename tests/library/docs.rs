@@ -93,7 +93,7 @@ fn the_manual_has_the_keys_of_the_parser() {
 #[test]
 fn the_manual_has_their_types_bounds_and_defaults() {
     let items = items();
-    for key in KEYS {
+    for key in KEYS.iter() {
         let (kind, text) = &items[&page_name(key)];
         assert_eq!(kind, key.kind.name(), "{}", key.name);
         let default = match key.default {
@@ -107,7 +107,7 @@ fn the_manual_has_their_types_bounds_and_defaults() {
         // One that some builds lack is in the packages, and the page says so of it, or of its table.
         let may_lack = key.name == "cluster.engine";
         assert_eq!(text.contains("not in this build"), may_lack, "{}", key.name);
-        assert!(may_lack || key.is_of_database() || key.later == Unsupported::No, "{}", key.name);
+        assert!(may_lack || key.is_of_database() || key.unsupported() == Unsupported::No, "{}", key.name);
     }
 }
 
@@ -179,10 +179,10 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     assert_eq!((whole.bootstrap_expect, whole.join.len(), whole.regions.len()), (3, 2, 1));
     (whole.bootstrap_expect, whole.join, whole.regions) = (1, Vec::new(), Vec::new());
     assert!(whole.secret_file.take().is_some() && whole.wrapping_key_file.take().is_some());
-    assert!(whole.listen_consul.take().is_some() && whole.consul_token_file.take().is_some());
-    assert!(whole.listen_dns.take().is_some() && whole.dns_token_file.take().is_some());
+    assert!(whole.listen_consul.pop().is_some() && whole.consul_token_file.take().is_some());
+    assert!(whole.listen_dns.pop().is_some() && whole.dns_token_file.take().is_some());
     assert!(whole.recursion.forward_for.take().is_some());
-    whole.tls = as_it_is.tls.clone();
+    (whole.tls, whole.verify_tls_names) = (as_it_is.tls.clone(), false);
     (whole.advertise_rpc, whole.advertise_http) = (None, None);
     assert!(whole.acl_enabled && whole.audit_file.is_some() && whole.backup_dir.is_some());
     (whole.acl_enabled, whole.audit_file, whole.backup_dir) = (false, None, None);

@@ -222,7 +222,7 @@ fn the_empty_prefix_and_a_variable_with_a_malformed_lock_are_named() {
 #[test]
 fn the_extract_of_a_large_request_is_small_and_suffices_for_a_client_token() {
     let mut world = World::new();
-    std::sync::Arc::make_mut(&mut world.ctx.server).acl_enabled = true;
+    std::sync::Arc::make_mut(&mut world.ctx.server).config.acl_enabled = true;
     let token = AclToken {
         accessor_id: NODE.to_owned(),
         secret_id: BAD_TOKEN.to_owned(),
@@ -253,7 +253,7 @@ fn a_node_is_known_by_its_secret_and_by_its_connection() {
 #[test]
 fn caller_on_a_nodes_connection_is_not_audited_as_the_node() {
     let mut world = World::with_node();
-    std::sync::Arc::make_mut(&mut world.ctx.server).acl_enabled = true;
+    std::sync::Arc::make_mut(&mut world.ctx.server).config.acl_enabled = true;
     world.caller.proven_node = Some(proven(NODE, SECRET));
     for (token, accessor) in [("", "anonymous"), (BAD_TOKEN, "unknown"), ("rubbish", "unknown")] {
         let write = WriteRequest { auth_token: token.to_owned(), ..WriteRequest::default() };
@@ -266,7 +266,7 @@ fn caller_on_a_nodes_connection_is_not_audited_as_the_node() {
 fn a_token_is_known_by_its_accessor() {
     let mut world = World::new();
     let server = std::sync::Arc::make_mut(&mut world.ctx.server);
-    server.acl_enabled = true;
+    server.config.acl_enabled = true;
     let anonymous = of(&world, "Variables.Read", &WriteRequest::default().to_bytes());
     assert_eq!(anonymous.accessor, "anonymous");
     let write = WriteRequest { auth_token: BAD_TOKEN.to_owned(), ..WriteRequest::default() };

@@ -238,7 +238,7 @@ pub(in crate::api) fn identify_for_consul(
     let consul = identity.consul_token(state).filter(|_| !acl.management);
     let consul = consul.and_then(|token| state.consul_acl().grant(token, &ctx.server.datacenter));
     let acl = match consul {
-        Some(policies) => acl.with_consul(ConsulAcl::new(policies, ctx.server.consul_allows)),
+        Some(policies) => acl.with_consul(ConsulAcl::new(policies, ctx.consul_allows())),
         None => acl,
     };
     Ok(Authorization { identity, acl })

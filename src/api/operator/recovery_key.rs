@@ -152,7 +152,7 @@ pub(in crate::api) fn status(request: &Call<'_, RecoveryKeyStatus>, state: &Stat
     let args = request.arguments()?;
     let is_administrator = access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
     // A container needs the key only in the case that its health reports.
-    let is_unsaved = is_administrator && is_unsaved(state) && !ctx.server.gives_open_snapshots;
+    let is_unsaved = is_administrator && is_unsaved(state) && !ctx.server.gives_open_snapshots();
     let meta = query_meta(ctx, state.api_index().0);
     Ok(request.reply(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
 }

@@ -46,7 +46,7 @@ fn download(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<StreamOut
     may_save(&args.query.auth_token, state, ctx)?;
     // Such a caller can read every secret anyway, and expects of the file what it expects of Consul's.
     let is_open =
-        ctx.server.gives_open_snapshots && access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
+        ctx.server.gives_open_snapshots() && access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
     let (state, described) = contents(state, ctx, is_open);
     let state = &state.with_history_within(saved_history_bytes(ctx));
     let lacks_keys = lacks_keys(state, &described);

@@ -50,7 +50,7 @@ impl World {
     }
 
     pub(super) fn turn_acls_on(&mut self) {
-        self.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..ServerInfo::clone(&self.ctx.server) });
+        Arc::make_mut(&mut self.ctx.server).config.acl_enabled = true;
     }
 
     /// Calls with a token, and with chance of its own.

@@ -329,7 +329,7 @@ fn certificates_must_name_an_agent_or_a_server() {
         (Some(vec!["server.global.nomad"]), true),
     ] {
         let mut world = World::with_node();
-        Arc::make_mut(&mut world.ctx.server).verify_tls_names = true;
+        Arc::make_mut(&mut world.ctx.server).config.verify_tls_names = true;
         world.caller.tls_names = names.map(|names| names.into_iter().map(str::to_owned).collect());
         for method in METHODS.iter().map(|method| method.name).filter(|name| auth::node::is_of_nodes(name)) {
             let came = world.call(method, &fields);

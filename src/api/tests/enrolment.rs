@@ -21,9 +21,8 @@ const SECONDS: i64 = NOW / 1_000_000_000;
 /// Returns a cluster with the join secrets "agent" and "server".
 fn cluster() -> World {
     let mut world = World::new();
-    let info =
-        ServerInfo { is_enrolled: true, acl_enabled: true, verify_tls_names: true, ..(*world.ctx.server).clone() };
-    world.ctx.server = Arc::new(info);
+    let info = Arc::make_mut(&mut world.ctx.server);
+    (info.is_enrolled, info.config.acl_enabled, info.config.verify_tls_names) = (true, true, true);
     world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 0, 1).unwrap()));
     for role in [EnrolledRole::Agent, EnrolledRole::Server] {
         let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default", false).unwrap();

@@ -32,6 +32,7 @@ use std::time::Duration;
 use super::outcome::{Effect, Finish, Outcome, Park, ReplyResult, Resolved, ToNode};
 use super::*;
 use crate::base::id::{Index, Term};
+use crate::config::Config;
 use crate::wire::class::ErrorKind;
 use crate::wire::entry::{Command, Entry};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
@@ -97,30 +98,14 @@ impl World {
             ..ServerEntry::default()
         };
         let info = ServerInfo {
-            is_open: false,
-            consul_allows: false,
+            config: Config { name: "golden".to_owned(), ..Config::for_tests() },
             is_enrolled: false,
-            name: "golden".to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),
-            region: "global".to_owned(),
-            datacenter: "dc1".to_owned(),
             regions: vec!["global".to_owned()],
             rpc_addr: "127.0.0.1:24647".to_owned(),
-            bootstrap_expect: 1,
-            verify_tls_names: false,
-            proxies: Arc::new([]),
-            acl_enabled: false,
-            variables_max_bytes: 65_536,
             keeps_history: true,
-            keeps_replaced: true,
-            locks_min_ttl: Duration::from_secs(10),
-            max_token_ttl: Duration::from_secs(24 * 3600),
-            consul_namespace: "default".to_owned(),
-            consul_max_value_bytes: 512 * 1024,
             shares_log: false,
-            gives_open_snapshots: false,
             gossip_secret: Default::default(),
-            quotas: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };

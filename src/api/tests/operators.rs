@@ -271,7 +271,7 @@ fn with_policies(policies: &[&str]) -> World {
     let mut world = World::new();
     world.write(key("a", false));
     world.write(key("b", false));
-    world.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..(*world.ctx.server).clone() });
+    Arc::make_mut(&mut world.ctx.server).config.acl_enabled = true;
     world.ctx.signer = Some(identities::signer("b"));
     for (nth, rules) in policies.iter().enumerate() {
         let name = format!("policy-{nth}");

@@ -184,7 +184,7 @@ fn a_caller_gets_the_same_verdict_through_a_relay() {
         for token in ["", SECRET, ROOT] {
             let is_denied_to = |role: &str| {
                 let mut world = planted();
-                Arc::make_mut(&mut world.ctx.server).verify_tls_names = true;
+                Arc::make_mut(&mut world.ctx.server).config.verify_tls_names = true;
                 world.caller = holder(role);
                 is_denied(&world.call_as(token, known.name, &arguments))
             };

@@ -2,13 +2,13 @@
 
 use super::variables::{applied, apply, changed, items, world, write};
 use super::*;
-use crate::api::quotas::Quotas;
+use crate::config::Quotas;
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::body::var::{FencesForgetRequest, TxnOp, TxnRequest, TxnResponse, VariablesApplyRequest};
 
 fn with_quotas(quotas: Quotas) -> World {
     let mut world = world();
-    world.ctx.server = Arc::new(ServerInfo { quotas, ..ServerInfo::clone(&world.ctx.server) });
+    Arc::make_mut(&mut world.ctx.server).config.quotas = quotas;
     world
 }
 

@@ -119,7 +119,7 @@ pub(in crate::api) fn list(request: &Call<'_, methods::VariableHistory>, state: 
 }
 
 fn why_off(ctx: &Ctx) -> &'static str {
-    match (ctx.server.keeps_history, ctx.server.keeps_replaced) {
+    match (ctx.server.keeps_history, ctx.server.history_versions > 1) {
         (true, true) => "",
         (true, false) => "history keeps no earlier items, because variables.history_versions is 1",
         (false, _) => "history is turned off by variables.history_versions or variables.history_time",

@@ -3,7 +3,6 @@
 mod definition;
 mod extras;
 mod ids;
-pub(crate) mod recursion;
 mod usage;
 pub(crate) mod zone;
 

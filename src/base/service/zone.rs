@@ -13,21 +13,17 @@ const LABEL_BYTES_MAX: usize = 63;
 /// Maximum length of the zone's name in bytes, which leaves room for an IPv6 address and a datacenter before it.
 const DOMAIN_BYTES_MAX: usize = 128;
 
-/// The keys of `[dns]` that shape the responses.
+/// The zone that Consul's settings describe, or that `join` configures.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZoneOptions {
+pub(crate) struct ZoneOptions {
     /// The zone's name, in lower case and without a final dot.
     pub(crate) domain: String,
     pub(crate) ttl_seconds: u32,
-    /// Whether a response over UDP that lacks answers has the truncation flag.
-    pub(crate) truncates: bool,
-    /// Whether instances with a warning are left out.
-    pub(crate) is_only_passing: bool,
 }
 
 impl Default for ZoneOptions {
     fn default() -> ZoneOptions {
-        ZoneOptions { domain: DEFAULT_DOMAIN.to_owned(), ttl_seconds: 0, truncates: false, is_only_passing: false }
+        ZoneOptions { domain: DEFAULT_DOMAIN.to_owned(), ttl_seconds: 0 }
     }
 }
 

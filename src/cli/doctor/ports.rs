@@ -26,8 +26,8 @@ pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(server, address));
     let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(server, address));
     let mut found = vec![rpc, http];
-    for (key, addresses) in [("listen.consul", config.consul_addresses()), ("listen.dns", config.dns_addresses())] {
-        found.extend(addresses.into_iter().filter(|address| is_absent(*address)).map(|address| {
+    for (key, addresses) in [("listen.consul", &config.listen_consul), ("listen.dns", &config.listen_dns)] {
+        found.extend(addresses.iter().filter(|address| is_absent(**address)).map(|address| {
             let what = format!("{address}: this machine has no such address; it is served once it appears");
             Finding::warn(key, what, "see ip -brief address")
         }));

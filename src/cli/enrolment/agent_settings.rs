@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::base::network::Network;
-use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
 use crate::config::Config;
 use crate::config::consul::ConsulTls;
-use crate::edge::consul::settings::quoted;
+use crate::config::recursion::RecursionOptions;
+use crate::edge::consul::settings::{quoted, switches};
 use crate::edge::enrolment::store::TOKEN;
 
 /// The default of `datacenter`, in holdfast as in Consul.
@@ -31,6 +31,8 @@ pub(super) enum Lent {
 pub(super) struct AgentSettings {
     pub(super) datacenter: String,
     pub(super) zone: ZoneOptions,
+    /// The keys of [`switches`] that are on.
+    pub(super) switched_on: Vec<&'static str>,
     pub(super) recursion: RecursionOptions,
     pub(super) address: Option<IpAddr>,
     pub(super) meta: BTreeMap<String, String>,
@@ -56,6 +58,7 @@ impl Default for AgentSettings {
         AgentSettings {
             datacenter: DEFAULT_DATACENTER.to_owned(),
             zone: ZoneOptions::default(),
+            switched_on: Vec::new(),
             recursion: RecursionOptions::default(),
             address: None,
             meta: BTreeMap::new(),
@@ -89,37 +92,40 @@ impl AgentSettings {
             https: config.listen_consul_https.clone(),
             tls: config.consul_tls.clone(),
             lent: [&config.consul_token_file, &config.dns_token_file].map(lent),
-            token_only_for_https: config.like_consul.token_only_for_https,
+            token_only_for_https: config.token_only_for_https,
             datacenter: config.datacenter.clone(),
-            zone: config.zone.clone(),
+            zone: ZoneOptions { domain: config.dns_domain.clone(), ttl_seconds: config.dns_ttl.as_secs() as u32 },
+            switched_on: switches().map(|(_, key)| key).filter(|key| config.is_on(key)).collect(),
             recursion: config.recursion.clone(),
             address: config.node.address,
             meta: config.node.meta.clone(),
             services_dir: config.node.services_dir.clone(),
             allows_commands: config.node.allows_commands,
             command_user: config.node.command_user.clone(),
-            consul: config.more_consul.clone(),
-            dns: config.more_dns.clone(),
+            consul: config.listen_consul.iter().skip(1).copied().collect(),
+            dns: config.listen_dns.iter().skip(1).copied().collect(),
             local_networks: config.local_networks.clone(),
         }
     }
 
     /// Returns the keys that have a value, other than those for the directory, the ports and the tokens, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
-        let ZoneOptions { domain, ttl_seconds, truncates, is_only_passing } = &self.zone;
+        let ZoneOptions { domain, ttl_seconds } = &self.zone;
         let keys = [
             ("datacenter", quoted(&self.datacenter)),
             ("node.allow_commands", self.allows_commands.to_string()),
             ("dns.domain", quoted(domain)),
             ("dns.ttl", format!("\"{ttl_seconds}s\"")),
-            ("dns.truncate", truncates.to_string()),
-            ("dns.only_passing", is_only_passing.to_string()),
+        ];
+        let keys =
+            keys.into_iter().chain(switches().map(|(_, key)| (key, self.switched_on.contains(&key).to_string())));
+        let keys = keys.chain([
             ("consul.token_only_for_https", self.token_only_for_https.to_string()),
             ("dns.recursors", list(&self.recursion.recursors)),
             ("dns.recursor_timeout", format!("\"{}ms\"", self.recursion.timeout.as_millis())),
             ("consul.local_networks", list(&self.local_networks)),
-        ];
-        let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
+        ]);
+        let keys = keys.chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
         let keys = keys.chain(self.command_user.as_deref().map(|user| ("node.command_user", quoted(user))));
         let keys = keys.chain(self.recursion.forward_for.as_deref().map(|all| ("dns.forward_for", list(all))));
         let keys = keys.chain(self.tls.files().map(|(key, file)| (key, quoted(&file.to_string_lossy()))));

@@ -454,7 +454,10 @@ pub(super) fn remove(path: &Path) -> Result<(), String> {
 }
 
 fn listen_addresses(config: &Config) -> impl Iterator<Item = SocketAddr> {
-    [config.listen_rpc, config.listen_http].into_iter().chain(config.listen_consul).chain(config.listen_dns)
+    [config.listen_rpc, config.listen_http]
+        .into_iter()
+        .chain(config.listen_consul.first().copied())
+        .chain(config.listen_dns.first().copied())
 }
 
 fn loopback_of(host: &Host) -> Option<IpAddr> {

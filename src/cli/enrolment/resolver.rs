@@ -8,11 +8,11 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::base::service::recursion::{RecursionOptions, parse_recursor};
 use crate::base::service::zone::LINK_ADDRESS;
 use crate::cli::args::JoinArgs;
 use crate::cli::{Failure, config_source, output};
 use crate::config::LISTENS_MAX;
+use crate::config::recursion::{RecursionOptions, parse_recursor};
 use crate::console::log_line;
 use crate::edge::sys::child;
 
@@ -136,7 +136,7 @@ impl Zone {
     /// Returns `None` for a server, and for an agent without a fixed address for DNS.
     fn of(machine: &Machine) -> Option<Zone> {
         let config = config_source(&machine.config_file, &[]).read().ok().filter(|_| !machine.is_server)?;
-        let fixed = config.dns_addresses().into_iter().filter(|address| address.port() != 0);
+        let fixed = config.listen_dns.iter().copied().filter(|address| address.port() != 0);
         // Both wildcards receive IPv4.
         let fixed = fixed.map(|it| if it.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, it.port()).into() } else { it });
         let server = fixed.min_by_key(|address| match address.ip() {
@@ -150,7 +150,7 @@ impl Zone {
             ip if ip.is_loopback() => 1,
             _ => 2,
         })?;
-        Some(Zone { server, first: config.listen_dns?, domain: config.zone.domain })
+        Some(Zone { server, first: *config.listen_dns.first()?, domain: config.dns_domain })
     }
 
     fn by_hand(&self) -> String {

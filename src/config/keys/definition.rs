@@ -1,4 +1,4 @@
-//! The types that define a key: its kind of value, its bounds and its default.
+//! The types that define a key: the columns of its row.
 
 use std::time::Duration;
 
@@ -14,10 +14,38 @@ pub struct Key {
     pub kind: Kind,
     /// Default that applies when the key is not set.
     pub default: WhenUnset,
-    /// Description: one sentence, without a full stop.
+    /// What a reload does with a changed value.
+    pub on_reload: OnReload,
+    /// The halves that get the key in a process with a server and an agent.
+    pub halves: Halves,
+    /// Name in the `Holdfast` object of `/v1/agent/self`; empty if that lacks the key.
+    pub shown_as: &'static str,
+    /// Description for users: one or two sentences in Markdown.
     pub meaning: &'static str,
-    /// Uses of the key that this build rejects.
-    pub later: Unsupported,
+}
+
+/// What a reload does with a changed value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnReload {
+    /// The new value takes effect.
+    Applied,
+    /// The old value stays, and the reload names the key as needing a restart.
+    Restart,
+    /// As `Restart`, but the reload names only the key's table, such as `cluster.`.
+    RestartOfTable,
+    /// The reload fails.
+    Refused,
+}
+
+/// The halves of `holdfastd agent -server`, or of `--dev --agent`, that get a key. An agent alone gets every key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Halves {
+    /// Only the server. The agent takes its name, region and datacenter from there.
+    Server,
+    /// Only the agent.
+    Agent,
+    /// The server and the agent.
+    Both,
 }
 
 /// The type of a value, with its bounds.
@@ -74,6 +102,16 @@ impl Key {
     /// Whether the key applies only to the postgres engine.
     pub fn is_of_database(&self) -> bool {
         self.name.starts_with("cluster.postgres.")
+    }
+
+    /// Returns the uses of the key that this build rejects.
+    pub fn unsupported(&self) -> Unsupported {
+        match self.name {
+            _ if cfg!(feature = "postgres") => Unsupported::No,
+            "cluster.engine" => Unsupported::Word("postgres", "engine \"postgres\""),
+            _ if self.is_of_database() => Unsupported::Set("[cluster.postgres]"),
+            _ => Unsupported::No,
+        }
     }
 }
 

@@ -4,12 +4,12 @@ pub(crate) mod consul;
 pub(crate) mod url;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
-use self::consul::{ConsulFiles, Fate};
+use self::consul::Fate;
+pub(crate) use super::keys::NodeConfig;
 use super::path_text;
 use crate::base::secret;
 use crate::base::service::{CheckDefinition, CheckKind, Definition, Trust};
@@ -17,52 +17,8 @@ use crate::base::service::{CheckDefinition, CheckKind, Definition, Trust};
 /// The reason why a check with a command cannot run.
 const NO_COMMANDS: &str = "a command runs only with node.allow_commands = true";
 
-/// `[node]`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeConfig {
-    /// `node.enabled`
-    pub(crate) enabled: bool,
-    /// `node.state_dir`
-    pub(crate) state_dir: PathBuf,
-    /// `node.address`
-    pub(crate) address: Option<IpAddr>,
-    /// `node.class`; may be empty.
-    pub(crate) class: String,
-    /// `node.pool`
-    pub(crate) pool: String,
-    /// `node.meta`
-    pub(crate) meta: BTreeMap<String, String>,
-    /// `node.token_file`
-    pub(crate) token_file: Option<PathBuf>,
-    /// `node.intro_token_file`
-    pub(crate) intro_token_file: Option<PathBuf>,
-    /// `node.services_dir`
-    pub(crate) services_dir: Option<PathBuf>,
-    /// `node.allow_commands`
-    pub(crate) allows_commands: bool,
-    /// `node.command_user`
-    pub(crate) command_user: Option<String>,
-    /// The reason why no command may run, if every user can change the main configuration.
-    pub(crate) exposed_configuration: Option<String>,
-    /// Consul's files outside `node.services_dir`, which `holdfastd agent` names.
-    pub(crate) sources: super::consul::ConsulSources,
-    /// The Consul agent that `holdfastd agent` may have replaced.
-    pub(crate) former: Option<super::consul::FormerAgent>,
-    /// The definitions in all of Consul's files.
-    pub(crate) consul: ConsulFiles,
-    /// The TOML files of that directory that describe a service.
-    pub(super) service_files: Vec<PathBuf>,
-    /// Its files that may be meant to describe a service, but do not.
-    pub(crate) unused_files: Vec<PathBuf>,
-    /// `[[node.service]]`, followed by the service of each of `service_files`.
-    pub(crate) services: Vec<Definition>,
-    /// `[[node.check]]`
-    pub(crate) checks: Vec<CheckDefinition>,
-    pub(super) places: Places,
-}
-
 /// The place, as `FILE:LINE`, of each key of `[node]` that is set.
-#[derive(Clone, Debug, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub(super) struct Places(pub(super) BTreeMap<String, String>);
 
 impl PartialEq for Places {
@@ -147,12 +103,6 @@ impl NodeConfig {
         files.extend(self.services_dir.iter().chain(&self.service_files).map(|file| ("node.services_dir", &**file)));
         files.dedup();
         files
-    }
-
-    /// Takes the keys that a reload applies from `new`.
-    pub(crate) fn adopt(&mut self, new: &NodeConfig) {
-        let (state_dir, pool) = (self.state_dir.clone(), self.pool.clone());
-        *self = NodeConfig { enabled: self.enabled, address: self.address, state_dir, pool, ..new.clone() };
     }
 
     /// Returns the warnings about all that is configured in vain.

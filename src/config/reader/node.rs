@@ -5,7 +5,7 @@ pub(in crate::config) mod http_options;
 mod service_file;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use toml::de::DeValue;
@@ -13,9 +13,8 @@ use toml::de::DeValue;
 use super::{COMMAND_LINE, Reader, SET_LINE, Set, Values};
 use crate::base::service::{self, CONFIGURED_CHECKS_MAX, Definition, SERVICES_PER_NODE_MAX, Source};
 use crate::config::check::{Checked, check, check_text, wrong_type};
-use crate::config::keys::{self, Key, Kind, Unsupported, WhenUnset};
-use crate::config::node::consul::ConsulFiles;
-use crate::config::node::{NodeConfig, Places};
+use crate::config::keys::{self, Key, Kind};
+use crate::config::node::Places;
 use crate::config::relay::is_own_address;
 
 const SERVICE: &str = "node.service";
@@ -170,7 +169,7 @@ impl Reader {
             let what = "needs role = \"relay\": a server does not register itself as a node, so run a relay beside it";
             self.error(self.values.last_line(&["node.enabled"]), "node.enabled", what);
         }
-        if self.values.text("node.address").is_some() && self.values.node_address().is_none() {
+        if self.values.text("node.address").is_some() && self.values.ip("node.address").is_none() {
             let what = "must be one IP address without a port, such as \"10.0.0.5\"";
             self.error(self.values.last_line(&["node.address"]), "node.address", what);
         }
@@ -181,7 +180,7 @@ impl Reader {
         if let Err(what) = pool {
             self.error(self.values.last_line(&["node.pool"]), "node.pool", what);
         }
-        for (nth, key) in self.values.meta().into_keys().enumerate() {
+        for (nth, key) in self.values.texts_below(META).into_keys().enumerate() {
             let name = format!("{META}{key}");
             let line = self.values.last_line(&[&name]);
             if nth == META_KEYS_MAX {
@@ -195,47 +194,11 @@ impl Reader {
 }
 
 impl Values {
-    /// Returns `[node]`. `file` is the name of the configuration file.
-    pub(in crate::config) fn node(&self, file: &str) -> NodeConfig {
+    /// Returns the places of the keys of `[node]`. `file` is the name of the configuration file.
+    pub(in crate::config) fn places_of_node(&self, file: &str) -> Places {
         let place = |line: usize| if line == SET_LINE { COMMAND_LINE.to_owned() } else { format!("{file}:{line}") };
         let of_node = self.set.iter().filter(|(name, _)| name.starts_with("node."));
-        NodeConfig {
-            enabled: self.flag("node.enabled"),
-            state_dir: self.path("node.state_dir").unwrap_or_default(),
-            address: self.node_address(),
-            class: self.text("node.class").unwrap_or_default(),
-            pool: self.text("node.pool").unwrap_or_default(),
-            meta: self.meta(),
-            token_file: self.path("node.token_file"),
-            intro_token_file: self.path("node.intro_token_file"),
-            services: match self.value(SERVICE) {
-                Some(Checked::Services(services)) => services,
-                _ => Vec::new(),
-            },
-            checks: match self.value(NODE_CHECK) {
-                Some(Checked::Checks(checks)) => checks,
-                _ => Vec::new(),
-            },
-            services_dir: self.path("node.services_dir"),
-            allows_commands: self.flag("node.allow_commands"),
-            command_user: self.text("node.command_user"),
-            exposed_configuration: None,
-            sources: Default::default(),
-            former: None,
-            consul: ConsulFiles::default(),
-            service_files: Vec::new(),
-            unused_files: Vec::new(),
-            places: Places(of_node.map(|(name, set)| (name.clone(), place(set.line))).collect()),
-        }
-    }
-
-    fn node_address(&self) -> Option<IpAddr> {
-        let address = self.text("node.address")?.parse::<IpAddr>().ok()?.to_canonical();
-        (!address.is_unspecified() && !address.is_multicast()).then_some(address)
-    }
-
-    fn meta(&self) -> BTreeMap<String, String> {
-        self.set.keys().filter_map(|name| Some((name.strip_prefix(META)?.to_owned(), self.text(name)?))).collect()
+        Places(of_node.map(|(name, set)| (name.clone(), place(set.line))).collect())
     }
 }
 
@@ -298,17 +261,14 @@ fn tags(value: &DeValue<'_>) -> Result<Vec<String>, String> {
     service::check_tags(&tags).map(|()| tags)
 }
 
-fn checked(kind: Kind, value: &DeValue<'_>) -> Result<Checked, String> {
-    check(&Key { name: SERVICE, kind, default: WhenUnset::Words(""), meaning: "", later: Unsupported::No }, value)
-}
-
 fn count<T: TryFrom<u64>>(kind: Kind, value: &DeValue<'_>) -> Result<T, String> {
-    let number = if let Checked::Number(number) = checked(kind, value)? { T::try_from(number).ok() } else { None };
+    let number =
+        if let Checked::Number(number) = check(SERVICE, kind, value)? { T::try_from(number).ok() } else { None };
     number.ok_or_else(|| wrong_type(kind, value.type_str()))
 }
 
 fn span(kind: Kind, value: &DeValue<'_>) -> Result<Duration, String> {
-    match checked(kind, value)? {
+    match check(SERVICE, kind, value)? {
         Checked::Span(span) => Ok(span),
         _ => Err(wrong_type(kind, value.type_str())),
     }

@@ -1,5 +1,6 @@
 //! Gives the values that were read their types.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use super::super::keys::{KEYS, WhenUnset};
 use super::Values;
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
+use crate::base::service::{CheckDefinition, Definition};
 
 impl Values {
     /// Returns the keys that are set, with their values.
@@ -78,15 +80,11 @@ impl Values {
         }
     }
 
-    pub(in crate::config) fn set_networks(&self, name: &str) -> Option<Vec<Network>> {
+    pub(in crate::config) fn networks(&self, name: &str) -> Option<Vec<Network>> {
         match self.value(name) {
             Some(Checked::Networks(networks)) => Some(networks),
             _ => None,
         }
-    }
-
-    pub(in crate::config) fn networks(&self, name: &str) -> Vec<Network> {
-        self.set_networks(name).unwrap_or_default()
     }
 
     pub(in crate::config) fn origins(&self, name: &str) -> Vec<TrustedOrigin> {
@@ -96,11 +94,33 @@ impl Values {
         }
     }
 
-    /// The lists of a table whose keys may have any name; empty ones left out.
-    pub(in crate::config) fn lists_below(&self, prefix: &str) -> Vec<(String, Vec<String>)> {
-        let names = self.set.keys().filter_map(|name| name.strip_prefix(prefix).map(|last| (name, last)));
-        let lists = names.map(|(name, last)| (last.to_owned(), self.list(name)));
-        lists.filter(|(_, list)| !list.is_empty()).collect()
+    /// Returns the address in a text, unless it is none that a single machine can have.
+    pub(in crate::config) fn ip(&self, name: &str) -> Option<IpAddr> {
+        let address = self.text(name)?.parse::<IpAddr>().ok()?.to_canonical();
+        (!address.is_unspecified() && !address.is_multicast()).then_some(address)
+    }
+
+    pub(in crate::config) fn services(&self, name: &str) -> Vec<Definition> {
+        if let Some(Checked::Services(services)) = self.value(name) { services } else { Vec::new() }
+    }
+
+    pub(in crate::config) fn checks(&self, name: &str) -> Vec<CheckDefinition> {
+        if let Some(Checked::Checks(checks)) = self.value(name) { checks } else { Vec::new() }
+    }
+
+    /// Returns the keys that are set for a name such as `regions.*`, each with the part that takes the place of `*`.
+    fn below(&self, pattern: &str) -> impl Iterator<Item = (&String, String)> {
+        let prefix = pattern.trim_end_matches('*');
+        self.set.keys().filter_map(move |name| Some((name, name.strip_prefix(prefix)?.to_owned())))
+    }
+
+    /// Returns the lists of those keys, without empty ones.
+    pub(in crate::config) fn lists_below(&self, pattern: &str) -> Vec<(String, Vec<String>)> {
+        self.below(pattern).map(|(name, last)| (last, self.list(name))).filter(|(_, list)| !list.is_empty()).collect()
+    }
+
+    pub(in crate::config) fn texts_below(&self, pattern: &str) -> BTreeMap<String, String> {
+        self.below(pattern).filter_map(|(name, last)| Some((last, self.text(name)?))).collect()
     }
 
     pub(in crate::config) fn number(&self, name: &str) -> u64 {
@@ -134,5 +154,5 @@ pub(in crate::config) fn default(name: &str) -> Option<Checked> {
     let key = KEYS.iter().find(|key| key.name == name)?;
     let WhenUnset::Value(text) = key.default else { return None };
     let value = DeValue::parse(text).ok()?;
-    check(key, value.get_ref()).ok()
+    check(name, key.kind, value.get_ref()).ok()
 }

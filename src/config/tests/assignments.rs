@@ -18,7 +18,7 @@ fn an_assignment_replaces_the_file_and_yields_to_a_named_option() {
     assert_eq!(config.data_dir, Some("/a=b,c".into()));
     let both = Overrides { name: Some("option".to_owned()), dev: true, ..overrides(&["name=set"]) };
     assert_eq!(Config::parse("", "", &both, "host1").unwrap().name, "option");
-    assert_eq!(parse("", &["variables.max_size=2KiB"]).unwrap().variables_max_size_bytes, 2048);
+    assert_eq!(parse("", &["variables.max_size=2KiB"]).unwrap().variables_max_bytes, 2048);
 }
 
 #[test]

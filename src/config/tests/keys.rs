@@ -89,10 +89,10 @@ pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
             .iter()
             .filter_map(|value| parse(&[context, &[(name.as_str(), value.as_str())]].concat()))
             .find(|after| *after != before)
-            .unwrap_or_else(|| panic!("{name} has no effect: read it in `assemble`"));
+            .unwrap_or_else(|| panic!("{name} has no effect"));
         (key, before, after)
     };
-    KEYS.iter().filter(|key| key.later == Unsupported::No).map(change).collect()
+    KEYS.iter().filter(|key| key.unsupported() == Unsupported::No).map(change).collect()
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn every_key_changes_the_configuration() {
 #[test]
 fn every_key_has_the_same_value_in_the_file_and_on_the_command_line() {
     let forms: [fn(&str) -> String; 2] = [|value| value.replace(['\'', '[', ']'], ""), str::to_owned];
-    for key in KEYS.iter().filter(|key| key.later == Unsupported::No) {
+    for key in KEYS.iter().filter(|key| key.unsupported() == Unsupported::No) {
         let name = key.name.replace('*', "other");
         let context = &context_of(key)[..];
         let mut accepted = 0;

@@ -11,7 +11,10 @@ mod placeholders;
 use std::time::Duration;
 
 use super::keys::{KEYS, WhenUnset};
+use super::recursion::RecursionOptions;
 use super::*;
+use crate::base::host::TrustedOrigin;
+use crate::base::network::Network;
 
 fn parse(text: &str) -> Result<Config, Vec<ConfigError>> {
     Config::parse("h.toml", text, &Overrides { data_dir: Some("/d".into()), ..Overrides::default() }, "host1")
@@ -99,7 +102,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         max_message_bytes: 16 << 20,
         drain_timeout: secs(10),
         pool_idle_timeout: secs(120),
-        variables_max_size_bytes: 64 << 10,
+        variables_max_bytes: 64 << 10,
         history_versions: 10,
         history_time: secs(720 * 3600),
         locks_min_ttl: secs(10),
@@ -109,20 +112,19 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         rpc_max_conns_per_client: 100,
         http_max_conns_per_client: 100,
         consul_max_conns_per_client: 1000,
-        listen_consul: None,
-        listen_dns: None,
-        more_consul: Vec::new(),
+        listen_consul: Vec::new(),
+        listen_dns: Vec::new(),
         listen_consul_https: Vec::new(),
         consul_tls: Default::default(),
-        more_dns: Vec::new(),
         local_networks: Vec::new(),
-        zone: ZoneOptions::default(),
-        recursion: RecursionOptions::default(),
+        dns_domain: "consul".to_owned(),
+        dns_ttl: Duration::ZERO,
+        dns_truncates: false,
+        dns_only_passing: false,
+        recursion: RecursionOptions { recursors: Vec::new(), forward_for: None, timeout: secs(2) },
         dns_token_file: None,
         consul_token_file: None,
-        variables_per_namespace: 1_000_000,
-        variable_bytes_per_namespace: 1 << 30,
-        new_nodes_per_client: 10_000,
+        quotas: Quotas { variables: 1_000_000, variable_bytes: 1 << 30, new_nodes: 10_000 },
         memory_bytes: 0,
         tls: TlsConfig::default(),
         acl_enabled: false,
@@ -151,7 +153,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
 
 #[test]
 fn every_default_passes_its_own_check() {
-    for key in KEYS {
+    for key in KEYS.iter() {
         let is_value = matches!(key.default, WhenUnset::Value(_));
         assert_eq!(reader::values::default(key.name).is_some(), is_value, "{}", key.name);
     }
@@ -298,7 +300,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         max_message_bytes: 2 << 20,
         drain_timeout: Duration::from_millis(1500),
         pool_idle_timeout: secs(30),
-        variables_max_size_bytes: 512 << 10,
+        variables_max_bytes: 512 << 10,
         history_versions: 3,
         history_time: secs(3600),
         locks_min_ttl: secs(2),
@@ -308,11 +310,12 @@ fn every_key_of_this_build_reaches_its_setting() {
         rpc_max_conns_per_client: 0,
         http_max_conns_per_client: 26,
         consul_max_conns_per_client: 30,
-        listen_dns: Some("127.0.0.1:4653".parse().unwrap()),
-        more_consul: Vec::new(),
-        more_dns: vec!["[::1]:53".parse().unwrap()],
+        listen_dns: vec!["127.0.0.1:4653".parse().unwrap(), "[::1]:53".parse().unwrap()],
         local_networks: Vec::new(),
-        zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true, is_only_passing: true },
+        dns_domain: "shop.internal".into(),
+        dns_ttl: secs(5),
+        dns_truncates: true,
+        dns_only_passing: true,
         recursion: RecursionOptions {
             timeout: Duration::from_secs(4),
             recursors: vec!["10.0.0.2:53".parse().unwrap(), "[fd00::2]:5353".parse().unwrap()],
@@ -320,10 +323,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         },
         dns_token_file: Some("/etc/dns.token".into()),
         consul_token_file: None,
-        listen_consul: Some("127.0.0.1:4650".parse().unwrap()),
-        variables_per_namespace: 7,
-        variable_bytes_per_namespace: 2 << 20,
-        new_nodes_per_client: 0,
+        listen_consul: vec!["127.0.0.1:4650".parse().unwrap()],
+        quotas: Quotas { variables: 7, variable_bytes: 2 << 20, new_nodes: 0 },
         memory_bytes: 256 << 20,
         tls: TlsConfig {
             enrolment_dir: None,

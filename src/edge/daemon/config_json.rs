@@ -108,7 +108,7 @@ mod tests {
         let json = |config: &Config| config_json(config, "10.0.0.1:4647", "10.0.0.1:4646", config.acl_enabled);
         for (key, before, after) in changes() {
             if !key.is_of_relays() && !key.is_of_database() && !NOT_SHOWN.contains(&key.name) {
-                assert_ne!(json(&before), json(&after), "add {} to `Config::holdfast_json`", key.name);
+                assert_ne!(json(&before), json(&after), "give the row of {} a name in /v1/agent/self", key.name);
             }
         }
     }

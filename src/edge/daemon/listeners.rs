@@ -38,7 +38,7 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         listeners.push((Listener::Rpc, socket.into()));
     }
     for (listener, key, configured) in [
-        (Listener::Consul, "listen.consul", config.consul_addresses()),
+        (Listener::Consul, "listen.consul", config.listen_consul.clone()),
         (Listener::ConsulHttps, "listen.consul_https", config.listen_consul_https.clone()),
     ] {
         for address in to_open(key, configured, &addresses_of(&listeners, listener), is_handed_over) {
@@ -53,7 +53,7 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
     let inherited = addresses_of(&listeners, Listener::Dns);
-    for address in to_open("listen.dns", config.dns_addresses(), &inherited, is_handed_over) {
+    for address in to_open("listen.dns", config.listen_dns.clone(), &inherited, is_handed_over) {
         let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
         let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;
         listeners.extend(sockets.map(|socket| (Listener::Dns, socket)));
@@ -104,12 +104,12 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
                 ("listen.unix", socket.local_addr().is_ok_and(is_configured))
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
-            (Listener::Consul, _) => ("listen.consul", config.consul_addresses().into_iter().any(is_at)),
+            (Listener::Consul, _) => ("listen.consul", config.listen_consul.iter().copied().any(is_at)),
             (Listener::ConsulHttps, _) => {
                 ("listen.consul_https", config.listen_consul_https.iter().copied().any(is_at))
             }
             (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
-            (Listener::Dns, _) => ("listen.dns", config.dns_addresses().into_iter().any(is_at)),
+            (Listener::Dns, _) => ("listen.dns", config.listen_dns.iter().copied().any(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),
         };
         if !is_current {

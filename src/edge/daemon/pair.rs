@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::config::consul::GivenSecrets;
+use crate::config::keys::{self, Halves};
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Assignment, Config, LikeConsul, Overrides};
 use crate::edge::consul::server_dir::{AGENT_DIR, check_no_consul_data};
@@ -24,12 +25,7 @@ use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 
 use super::{BAD_CONFIGURATION, LEFT, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
 
-/// The beginnings of the keys that only the agent gets, and of those that both halves get.
-const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_ consul.ui dns. \
-                          node. relay. limits.consul_max_conns_per_client consul.cert_file consul.key_file \
-                          consul.client_ca_file";
-const SHARED_KEYS: &str = "consul.open consul.default_policy consul.max_value_size consul.namespace consul.start_empty \
-     limits.memory listen.http_origins rpc.";
+/// The keys of the agent beside a server, unless they are set.
 const AGENT_DEFAULTS: [&str; 6] = [
     "role=relay",
     "node.enabled=true",
@@ -125,7 +121,7 @@ fn run(
         if loaded.config.relay.is_some() {
             return Err("this process starts a relay beside a server: leave role out".to_owned());
         }
-        data_dir.filter(|_| !loaded.config.like_consul.may_start_empty).map_or(Ok(()), check_no_consul_data)?;
+        data_dir.filter(|_| !loaded.config.may_start_empty).map_or(Ok(()), check_no_consul_data)?;
         begin()?;
         prepare_log(&loaded.config, &logs);
         serve_both(&reader, loaded, read_all, signals, logs)
@@ -179,12 +175,13 @@ fn after_leaving(status: u8) -> u8 {
     STOPPED
 }
 
-fn is_among(keys: &str, set: &Assignment) -> bool {
-    set.split().is_some_and(|(key, _)| keys.split_whitespace().any(|start| key.starts_with(start)))
+/// Returns the halves that get an assignment. The server reports one whose key is unknown.
+fn halves_of(set: &Assignment) -> Halves {
+    set.split().and_then(|(name, _)| keys::find(name)).map_or(Halves::Server, |key| key.halves)
 }
 
 fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<String>> {
-    all.overrides.set.retain(|set| !is_among(AGENT_KEYS, set));
+    all.overrides.set.retain(|set| halves_of(set) != Halves::Agent);
     let mut config = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() }.read()?;
     (config.given.cluster, config.given.initial, config.is_half) = (all.secrets.cluster, all.secrets.initial, true);
     (config.like_consul.has_consul_membership, config.node.former) = (true, all.former);
@@ -227,7 +224,7 @@ impl OwnServer {
             format!("datacenter={}", self.config.datacenter),
             format!("region={}", self.config.region),
         ];
-        all.overrides.set.retain(|set| is_among(AGENT_KEYS, set) || is_among(SHARED_KEYS, set));
+        all.overrides.set.retain(|set| halves_of(set) != Halves::Server);
         let own = AGENT_DEFAULTS.map(str::to_owned).into_iter().chain(servers).chain(address).chain(derived);
         let set = own.map(Assignment::from).chain(all.overrides.set).collect();
         let overrides = Overrides { set, log: all.overrides.log, ..Overrides::default() };

@@ -6,11 +6,9 @@ use arc_swap::ArcSwap;
 use log::{error, info, warn};
 use mio::Poll;
 
-use crate::api::quotas::Quotas;
 use crate::base::rng::Rng;
 use crate::base::time::Clock;
 use crate::server::Server;
-use crate::server::io::Settings;
 use crate::state::State;
 
 use super::listeners::{addresses, open_listeners};
@@ -81,9 +79,7 @@ pub(super) fn serve(
     let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &current_state, &inbox).map_err(system)?;
     // A relay's ID need not survive a restart.
     let id = Rng::from_seed(seed).uuid();
-    // The servers enforce quotas.
-    let mut settings =
-        Settings { quotas: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
+    let mut settings = common_settings(config, &loaded, id, seed, &listeners)?;
     settings.cluster_secrets.given = super::gossip_secret(config);
     if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
         let stored = registrations::load(&config.node.state_dir, &node.id, upgrade::is_successor());

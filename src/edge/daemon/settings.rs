@@ -64,7 +64,7 @@ pub(in crate::edge) fn settings(
         http_names: own_names(config, [&rpc, &http]),
         config_json: config_json(config, &rpc, &http, config.acl_enabled).into(),
         consul_host: if has_consul { reachable_host(config, &rpc) } else { String::new() },
-        dns_address: config.listen_dns.and_then(|first| match first.ip() {
+        dns_address: config.listen_dns.first().and_then(|first| match first.ip() {
             ip if ip.is_unspecified() => reachable_host(config, &rpc).parse().ok(),
             ip => Some(ip),
         }),

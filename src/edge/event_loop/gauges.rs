@@ -185,7 +185,7 @@ impl<M: Machine> EventLoop<M> {
         crate::edge::sys::allocator::trim_soon(resident_bytes);
         let needs_gateways = self.services.reloader.as_ref().is_some_and(|it| it.config().recursion.needs_gateways());
         // The port forwarder of a rootless container passes on the questions of outsiders under the container's address.
-        let is_open = self.services.reloader.as_ref().is_some_and(|reloader| reloader.config().like_consul.is_open);
+        let is_open = self.services.reloader.as_ref().is_some_and(|reloader| reloader.config().is_open);
         let own_addresses = if needs_gateways && is_open { machine_addresses() } else { Vec::new() };
         let config = self.services.reloader.as_ref().map(|reloader| reloader.config());
         let state_dir = config.filter(|config| config.node.enabled).map(|config| &config.node.state_dir);

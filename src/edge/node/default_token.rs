@@ -146,7 +146,7 @@ pub(in crate::edge) fn in_force(
         let former = tokens[0].clone();
         tokens.iter_mut().filter(|token| **token == former).for_each(|token| token.clone_from(&stored.of_api));
     }
-    if config.like_consul.token_only_for_https && configured[1].0.is_empty() {
+    if config.token_only_for_https && configured[1].0.is_empty() {
         tokens[1].clear();
     }
     stored.inherited_dns.take_if(|inherited| inherited.hides != own_dns_digest(configured));
@@ -236,7 +236,7 @@ mod tests {
             assert_eq!([before, r#""b""#].map(|in_files| moved.tokens(in_files, "", None)), ["", expected]);
         }
         let mut guarded = Moved::new("");
-        guarded.1.like_consul.token_only_for_https = true;
+        guarded.1.token_only_for_https = true;
         assert_eq!(guarded.tokens(r#""""#, "", Some("x")), "x");
     }
 

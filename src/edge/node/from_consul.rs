@@ -68,7 +68,7 @@ pub(in crate::edge) fn inherit_volume(config: &Config) -> Result<(), String> {
     }
     let ConsulData { mut handover, tokens, losses } = match ConsulData::read(data_dir, *persists_tokens) {
         Ok(data) => data,
-        Err(why) if config.like_consul.may_start_empty => {
+        Err(why) if config.may_start_empty => {
             log::warn!("{why}");
             return Ok(());
         }

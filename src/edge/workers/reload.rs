@@ -11,7 +11,6 @@ pub use self::loading::ConfigSource;
 pub(in crate::edge) use self::loading::{ConfigReader, read_token};
 pub(crate) use self::loading::{LoadedConfig, ServiceFiles, relay_settings};
 use crate::config::Config;
-use crate::config::consul::GivenSecrets;
 use crate::server::io::{NodeSetup, Relay, Reload, ServicesReload};
 
 use super::inbox::{InboxMessage, InboxSender};
@@ -121,18 +120,6 @@ impl Reloader {
         &self.in_force.config.node.state_dir
     }
 
-    /// Adopts the keys and files of `[node]` that a reload applies, and returns the resulting setup of the agent. If
-    /// `node.enabled` has changed, the node stays as it is until a restart.
-    fn take_node(&mut self, new: &LoadedConfig) -> Option<Arc<NodeSetup>> {
-        let in_force = &mut self.in_force;
-        in_force.relay.as_ref().ok()?.as_ref()?;
-        if in_force.config.node.enabled == new.config.node.enabled {
-            in_force.config.node.adopt(&new.config.node);
-            in_force.node.clone_from(&new.node);
-        }
-        self.renew_setup()
-    }
-
     /// Returns the setup of the agent under the configuration in force.
     fn renew_setup(&mut self) -> Option<Arc<NodeSetup>> {
         let in_force = &mut self.in_force;
@@ -145,54 +132,29 @@ impl Reloader {
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
     /// a restart.
     pub(crate) fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
-        let node = self.take_node(&new);
+        let in_force = &mut self.in_force;
+        in_force.config = in_force.config.reloaded(&new.config);
+        if in_force.config.node.enabled == new.config.node.enabled {
+            in_force.node = new.node;
+        }
+        let node = self.renew_setup();
         let relay = new.relay.ok().flatten().map(|relay| Relay { node, ..relay });
         let reload = Reload {
+            config: self.in_force.config.for_state_machine(),
             rpc_security: new.tls.rpc.clone(),
             http_security: new.tls.http.clone(),
             consul_security: new.consul_security,
-            verify_tls_names: new.config.tls.checks_names(),
             certificates: new.tls.policy.clone(),
             tls_changed: new.tls.fingerprint != self.in_force.tls.fingerprint,
-            rpc_max_conns_per_client: new.config.rpc_max_conns_per_client,
-            http_max_conns_per_client: new.config.http_max_conns_per_client,
-            consul_max_conns_per_client: new.config.consul_max_conns_per_client,
-            proxy_protocol_from: new.config.proxy_protocol_from.clone(),
             dial_tls: new.tls.dial.clone(),
-            backup_every: new.config.backup_every,
-            backup_keep: new.config.backup_keep,
-            recursion: new.config.recursion.clone(),
             dns_token: new.dns_token,
-            recovery_token: new.config.given.recovery.clone(),
             consul_token: new.consul_token,
             enrolment: new.enrolment,
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
-        // The reloadable settings are copied; any remaining difference needs a restart.
-        let mut rest = self.in_force.config.clone();
-        rest.tls = new.config.tls.clone();
-        rest.consul_tls.clone_from(&new.config.consul_tls);
-        rest.log_filter.clone_from(&new.config.log_filter);
-        rest.placeholders.clone_from(&new.config.placeholders);
-        rest.rpc_max_conns_per_client = new.config.rpc_max_conns_per_client;
-        rest.http_max_conns_per_client = new.config.http_max_conns_per_client;
-        rest.consul_max_conns_per_client = new.config.consul_max_conns_per_client;
-        rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
-        rest.recursion.clone_from(&new.config.recursion);
-        rest.dns_token_file.clone_from(&new.config.dns_token_file);
-        rest.consul_token_file.clone_from(&new.config.consul_token_file);
-        let (cluster, initial) = (rest.given.cluster, rest.given.initial);
-        rest.given = GivenSecrets { cluster, initial, ..new.config.given.clone() };
-        rest.backup_every = new.config.backup_every;
-        rest.backup_keep = new.config.backup_keep;
-        if reload.relay.is_some() {
-            rest.relay.clone_from(&new.config.relay);
-        }
-        let needs_restart = rest != new.config;
-        self.in_force.config = rest;
         self.in_force.tls = new.tls;
-        (reload, needs_restart)
+        (reload, self.in_force.config != new.config)
     }
 }
 
@@ -200,6 +162,7 @@ impl Reloader {
 mod tests {
     use super::*;
     use crate::config::Overrides;
+    use crate::config::keys::OnReload;
     use crate::config::tests::keys::changes;
 
     #[test]
@@ -219,8 +182,8 @@ mod tests {
             let mut reloader = Reloader::new(source.clone().into(), loaded(&before));
             let (_, needs_restart) = reloader.take(loaded(&after));
             let is_named = reloader.unapplied(&after).iter().any(|named| key.name.starts_with(named));
-            assert_eq!(is_named, needs_restart, "{}: see `Config::keys_needing_restart`", key.name);
-            assert!(!(needs_restart && key.name.starts_with("relay.")), "{}", key.name);
+            let is_fixed = key.on_reload != OnReload::Applied;
+            assert_eq!((is_named, needs_restart), (is_fixed, is_fixed), "{}", key.name);
         }
     }
 }

@@ -33,33 +33,17 @@ use super::accounting::account_of;
 /// Returns the handler context of a server that has just started.
 pub(crate) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
     let info = ServerInfo {
-        name: settings.name.clone(),
+        config: settings.config.clone(),
         id: settings.server_id.clone(),
-        region: settings.region.clone(),
-        datacenter: settings.datacenter.clone(),
         regions: Servers::new(&settings.region, &settings.regions).names(),
         rpc_addr: settings.advertise_rpc.clone(),
-        bootstrap_expect: settings.bootstrap_expect,
-        verify_tls_names: settings.verify_tls_names,
-        proxies: settings.proxy_protocol_from.as_slice().into(),
-        acl_enabled: settings.acl_enabled,
-        is_open: settings.like_consul.is_open,
-        consul_allows: settings.like_consul.allows_by_default,
         is_enrolled: settings.enrolment.is_some(),
-        variables_max_bytes: settings.variables_max_bytes,
         keeps_history: settings.history_versions > 0 && !settings.history_time.is_zero(),
-        keeps_replaced: settings.history_versions > 1,
-        locks_min_ttl: settings.locks_min_ttl,
-        max_token_ttl: settings.max_token_ttl,
-        consul_namespace: settings.consul_namespace.clone(),
-        consul_max_value_bytes: settings.consul_max_value_bytes,
         shares_log: settings.shares_log,
-        gives_open_snapshots: settings.gives_open_snapshots,
-        gossip_secret: match settings.like_consul.admit {
+        gossip_secret: match settings.admit {
             Admit::File => settings.cluster_secrets.given.clone(),
             Admit::Secret | Admit::All => Default::default(),
         },
-        quotas: settings.quotas,
         entropy: settings.entropy.clone(),
         config_json: settings.config_json.clone(),
     };

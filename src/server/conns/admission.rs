@@ -138,8 +138,7 @@ impl Connections {
         }
         let is_in_local_network = listener.is_consul()
             && !proxied
-            && (settings.like_consul.is_open
-                || settings.local_networks.iter().any(|network| network.contains(peer.ip())));
+            && (settings.is_open || settings.local_networks.iter().any(|network| network.contains(peer.ip())));
         let info = ConnInfo { is_in_local_network, ..ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)) };
         self.table.insert(id, conn.budgeted(self.answer_bytes_max), info);
     }

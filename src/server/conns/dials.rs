@@ -27,7 +27,7 @@ const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::server) struct Dials {
     by_ticket: BTreeMap<u64, ConnOrigin>,
     last: u64,
-    /// See [`Settings::own_server`]. A container often cannot reach the address that it advertises.
+    /// See `Config::own_server`. A container often cannot reach the address that it advertises.
     own_server: Option<(String, SocketAddr)>,
 }
 
@@ -109,7 +109,7 @@ pub(in crate::server) fn open(
         ConnOrigin::Node(..) => Conn::dial_for_node(now, limits, tls),
         ConnOrigin::Accepted(_) => return None,
     };
-    let conn = if settings.relay.as_ref().is_some_and(|relay| relay.says_who) {
+    let conn = if settings.relay.as_ref().is_some_and(|relay| relay.keys.proxy_protocol) {
         let client = match via {
             ConnOrigin::Node(node_id, _) => conns.client_of_node(node_id),
             _ => None,

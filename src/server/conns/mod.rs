@@ -30,7 +30,6 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::report::{Cause, Report};
 use crate::conn::table::Table;
 use crate::conn::{Conn, Limits, Protocol};
-use crate::server::io::Reload;
 use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
@@ -183,10 +182,10 @@ impl Connections {
     }
 
     /// Sets the number of connections that a client may have to each listener; 0 for no limit.
-    pub(super) fn set_limits(&mut self, reload: &Reload) {
-        self.rpc_counts.set_limit(reload.rpc_max_conns_per_client);
-        self.http_counts.set_limit(reload.http_max_conns_per_client);
-        self.consul_counts.set_limit(reload.consul_max_conns_per_client);
+    pub(super) fn set_limits(&mut self, settings: &Settings) {
+        self.rpc_counts.set_limit(settings.rpc_max_conns_per_client);
+        self.http_counts.set_limit(settings.http_max_conns_per_client);
+        self.consul_counts.set_limit(settings.consul_max_conns_per_client);
     }
 
     /// Adds a connection that this server dialled.

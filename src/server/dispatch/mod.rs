@@ -37,7 +37,6 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::ServerInfo;
 use crate::base::time::{Instant, WallTime};
 
 use self::health::HealthEffect;
@@ -257,35 +256,31 @@ impl Server {
     }
 
     fn on_reload(&mut self, now: Instant, reload: Reload) {
-        self.conns.set_limits(&reload);
+        self.settings.config = self.settings.reloaded(&reload.config);
+        Arc::make_mut(&mut self.ctx.server).config.clone_from(&self.settings.config);
+        self.conns.set_limits(&self.settings);
         self.settings.rpc_security = reload.rpc_security;
         self.settings.http_security = reload.http_security;
         self.settings.consul_security = reload.consul_security;
-        let verify_tls_names = reload.verify_tls_names;
-        let proxies = reload.proxy_protocol_from.as_slice().into();
-        self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });
         self.settings.dial_tls = reload.dial_tls;
         self.update_expiry_waiver();
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);
-        self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
             if old.token != new.token && self.forwarding.accepted_token.is_none() {
                 self.forwarding.stamps.token_changed();
             }
-            if !new.stale_lookups {
+            if !new.keys.stale_lookups {
                 self.lookups = Lookups::default();
             }
             *old = new;
             self.with_relay(now, RelayRole::reload);
         }
-        self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
+        self.tasks.backups.set(now, self.settings.backup_every, self.settings.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);
         self.reload_keys(now);
-        self.settings.recursion = reload.recursion;
         self.dns.recursors.on_reload();
-        self.settings.recovery_token = reload.recovery_token;
         self.reload_dns_token(now, reload.dns_token, false);
         self.http.info.consul_token.0 = reload.consul_token.0;
         if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {

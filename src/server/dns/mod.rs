@@ -99,9 +99,16 @@ pub(super) struct Dns {
 }
 
 fn zone(settings: &Settings) -> Zone<'_> {
-    let Settings { zone, datacenter, region, name: process, dns_address: address, .. } = settings;
-    let (domain, ttl_seconds, truncates) = (&*zone.domain, zone.ttl_seconds, zone.truncates);
-    Zone { domain, datacenter, region, process, address: *address, ttl_seconds, truncates }
+    Zone {
+        domain: &settings.dns_domain,
+        datacenter: &settings.datacenter,
+        region: &settings.region,
+        process: &settings.name,
+        address: settings.dns_address,
+        // The key's bound of one day fits.
+        ttl_seconds: settings.dns_ttl.as_secs() as u32,
+        truncates: settings.dns_truncates,
+    }
 }
 
 /// Returns the read of a service or a node.
@@ -111,8 +118,8 @@ fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
         Lookup::Node(name) => (view::NODE_ENDPOINTS.to_owned(), name),
     };
     let (datacenter, query) = (settings.datacenter.clone(), options(settings, token));
-    let domain = Some(&settings.zone.domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
-    let passing = settings.zone.is_only_passing;
+    let domain = Some(&settings.dns_domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
+    let passing = settings.dns_only_passing;
     let body =
         CatalogRequest { view, name, passing, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
     own_call(settings, methods::HoldfastCatalog, body)

@@ -14,9 +14,9 @@ use log::Level;
 
 use crate::api::dns::{Aliases, Query, Question, Reply};
 use crate::base::metric::Id;
-use crate::base::service::recursion::RecursionOptions;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
+use crate::config::recursion::RecursionOptions;
 use crate::server::context::ServerContext;
 use crate::server::io::{Output, RecursorFault};
 

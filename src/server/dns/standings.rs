@@ -11,8 +11,8 @@ use log::Level;
 
 use crate::api::dns::Query;
 use crate::base::health::{Condition, Severity};
-use crate::base::service::recursion::RecursionOptions;
 use crate::base::time::Instant;
+use crate::config::recursion::RecursionOptions;
 use crate::server::context::ServerContext;
 
 use super::REPORT_FOR;

@@ -75,7 +75,7 @@ impl Port {
     fn new(recursors: &[&str]) -> Port {
         let mut settings = Settings::for_tests();
         settings.recursion.recursors = recursors.iter().map(|address| address.parse().unwrap()).collect();
-        settings.zone.ttl_seconds = 5;
+        settings.dns_ttl = Duration::from_secs(5);
         let server = Server::new(settings, Arc::default(), Instant::ZERO, WallTime::from_unix_nanos(0));
         Port { server, now: Instant::ZERO, open: Vec::new(), queries: 0, responses: Vec::new(), lines: Vec::new() }
     }

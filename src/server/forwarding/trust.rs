@@ -45,7 +45,7 @@ pub(in crate::server) fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
 
 /// Returns whether the connection is one that a load balancer or a relay with a PROXY header made for itself.
 fn is_listed_proxy(caller: &Caller, ctx: &Ctx) -> bool {
-    ctx.server.proxies.iter().any(|network| network.contains(caller.peer.ip()))
+    ctx.server.proxy_protocol_from.iter().any(|network| network.contains(caller.peer.ip()))
 }
 
 /// Returns whether the connection is from a relay that the configuration names, by certificate or by address.

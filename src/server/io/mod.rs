@@ -21,8 +21,6 @@ use crate::api::acl::jwt::keys::KeySource;
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{CallId, ConnId};
-use crate::base::network::Network;
-use crate::base::service::recursion::RecursionOptions;
 use crate::base::time::Instant;
 use crate::conn::Security;
 use crate::conn::tls::TlsClient;
@@ -287,40 +285,24 @@ pub struct LogLine {
 /// The settings that SIGHUP reloads.
 #[derive(Debug)]
 pub struct Reload {
+    /// The new value of [`Settings::config`]. The server takes only the keys that a reload applies.
+    pub(crate) config: crate::config::Config,
     /// RPC listener.
     pub(crate) rpc_security: Security,
     /// HTTP listener.
     pub(crate) http_security: Security,
     /// The listener of `listen.consul_https`.
     pub(crate) consul_security: Security,
-    /// Whether certificates' names are to be checked.
-    pub(crate) verify_tls_names: bool,
     /// Rules for the certificates of callers whose calls are forwarded.
     pub(crate) certificates: crate::api::CertificatePolicy,
     /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
     pub(crate) tls_changed: bool,
-    /// Maximum number of RPC connections per client address; 0 for no limit.
-    pub(crate) rpc_max_conns_per_client: usize,
-    /// Maximum number of HTTP connections per client address; 0 for no limit.
-    pub(crate) http_max_conns_per_client: usize,
-    /// Maximum number of connections to the Consul listener per client address; 0 for no limit.
-    pub(crate) consul_max_conns_per_client: usize,
-    /// Sources whose connections begin with a PROXY header.
-    pub(crate) proxy_protocol_from: Vec<Network>,
     /// TLS configuration for dialling servers; `None` for plaintext.
     pub(crate) dial_tls: Option<TlsClient>,
-    /// Time between two backups; zero: none are taken.
-    pub(crate) backup_every: Duration,
-    /// Number of good backups to keep.
-    pub(crate) backup_keep: usize,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
-    /// The recursors of DNS, and the clients for which it forwards.
-    pub recursion: RecursionOptions,
     /// The token of `dns.token_file`; empty for none.
     pub(crate) dns_token: Token,
-    /// Consul's `acl.tokens.agent_recovery`.
-    pub(crate) recovery_token: Token,
     /// The token of `consul.token_file`; empty for none.
     pub(crate) consul_token: Token,
     /// The certificate in the new TLS settings, if the process is enrolled.

@@ -115,7 +115,8 @@ impl Lookups {
     pub(super) fn watch(&mut self, cx: &mut ServerContext<'_>, id: CallId, limit: Duration, reach: Reach) {
         // An HTTP client of a server can ask for a stale read itself.
         let is_dns = || cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Dns));
-        let (now, is_enabled) = (cx.now, cx.settings.relay.as_ref().map_or_else(is_dns, |relay| relay.stale_lookups));
+        let (now, is_enabled) =
+            (cx.now, cx.settings.relay.as_ref().map_or_else(is_dns, |relay| relay.keys.stale_lookups));
         let Some(active) = cx.calls.active(id).filter(|active| is_enabled && active.unparsed.is_none()) else { return };
         let Some(request) = Request::of(&active.query).map(Arc::new) else { return };
         if active.fix_wait(now, cx.settings).is_none() && active.query.method.is(methods::HoldfastCatalog) {

@@ -141,7 +141,7 @@ impl PeerMachine {
         let allowed = settings.bootstrap_expect == 1 || is_majority(settings.bootstrap_expect, named + 1);
         let mut bootstrap = match settings.enrolment {
             Some(_) => Bootstrap::joining(&own.id, settings.cluster.clone()),
-            None if settings.like_consul.counts_any && !settings.is_relay() => {
+            None if settings.counts_any && !settings.is_relay() => {
                 Bootstrap::counting_any(settings.bootstrap_expect, &own.id, settings.cluster.clone())
             }
             None => Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed),
@@ -191,7 +191,7 @@ impl PeerMachine {
                 variables_max_bytes: settings.variables_max_bytes as u64,
                 locks_min_ttl_ms: u64::try_from(settings.locks_min_ttl.as_millis()).unwrap_or(u64::MAX),
                 consul_max_value_bytes: settings.consul_max_value_bytes as u64,
-                consul_allows: settings.like_consul.allows_by_default,
+                consul_allows: settings.allows_by_default(),
                 consul_namespace: match settings.consul_namespace.as_str() {
                     "default" => String::new(),
                     named => named.to_owned(),

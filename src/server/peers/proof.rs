@@ -110,7 +110,7 @@ impl Proofs {
             kept,
             keeping: None,
             given,
-            admit: settings.like_consul.admit,
+            admit: settings.admit,
             names_others: settings.bootstrap_expect != 1 || settings.enrolment.is_some(),
             by_certificate: false,
             has_cluster: !settings.cluster.cluster_id.is_empty(),

@@ -20,8 +20,11 @@ use crate::wire::msgpack::{Decoder, Msg, Raw, owned};
 use crate::wire::rpc::RequestHead;
 
 fn audited() -> (Rig, String) {
-    let mut rig =
-        Rig::with(Settings { audit: true, acl_enabled: true, ..settings() }, State::new(), Default::default());
+    let mut rig = Rig::with(
+        Settings { audit: true, ..settings() }.with(|it| it.acl_enabled = true),
+        State::new(),
+        Default::default(),
+    );
     let (_, root) = manager(&mut rig);
     (rig, root)
 }
@@ -256,7 +259,7 @@ fn another_write_with_a_used_number_is_never_audited_as_applied() {
 }
 
 fn enforced() -> Rig {
-    let settings = Settings { audit: true, enforces_audit: true, ..settings() };
+    let settings = Settings { audit: true, ..settings() }.with(|it| it.enforces_audit = true);
     let mut rig = Rig::with(settings, State::new(), Default::default());
     learn_members(&mut rig);
     rig

@@ -269,7 +269,7 @@ fn a_shortage_that_begins_while_a_publication_is_handled_does_not_hide_a_failed_
 
 #[test]
 fn a_disk_that_takes_only_deletions_takes_failed_checks_too() {
-    let mut rig = with_settings(Settings { min_free_bytes: 64 << 20, ..roomy() });
+    let mut rig = with_settings(roomy().with(|it| it.min_free_bytes = 64 << 20));
     learn_members(&mut rig);
     assert!(register(&mut rig, 0, 1).is_ok());
     assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
@@ -285,7 +285,7 @@ fn a_disk_that_takes_only_deletions_takes_failed_checks_too() {
 
 #[test]
 fn a_node_has_time_to_register_after_a_full_disk() {
-    let mut rig = with_settings(Settings { min_free_bytes: 64 << 20, ..roomy() });
+    let mut rig = with_settings(roomy().with(|it| it.min_free_bytes = 64 << 20));
     learn_members(&mut rig);
     assert!(register(&mut rig, 0, 1).is_ok());
     let are_down = [(4 << 20, 60), (1 << 30, 25), (1 << 30, 20)].map(|(free_bytes, seconds)| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::rig::{Log, Rig, START, registration, settings};
+use crate::config::RelayConfig;
 use crate::consensus::{Leadership, Notice};
 use crate::server::io::{Input, ProcessStats, Relay, Settings};
 use crate::state::State;
@@ -161,7 +162,7 @@ fn certificates_and_the_audit_log_are_reported() {
 
 #[test]
 fn a_relay_without_servers_answers_for_itself() {
-    let relay = Some(Relay { servers: vec!["a:1".to_owned()], ..Relay::default() });
+    let relay = Some(Relay::from(RelayConfig { servers: vec!["a:1".to_owned()], ..RelayConfig::default() }));
     let mut rig = Rig::with(Settings { relay, ..settings() }, State::new(), BTreeMap::new());
     assert_eq!(conditions(&mut rig), ["unavailable starting"]);
     rig.wait(6 * SECOND);

@@ -75,7 +75,7 @@ fn stream_to_a_client_that_never_reads_is_closed() {
 // Whoever watches over a machine that has used up its connections is answered all the same.
 #[test]
 fn health_checks_are_served_over_the_connection_limit() {
-    let settings = Settings { http_max_conns_per_client: 26, ..settings() };
+    let settings = settings().with(|it| it.http_max_conns_per_client = 26);
     let mut rig = Rig::with(settings, State::new(), Default::default());
     let held: Vec<ConnId> = (0..26).map(|_| rig.dial_http()).collect();
     let ask = |rig: &mut Rig, target: &str| {

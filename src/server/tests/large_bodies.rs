@@ -4,6 +4,7 @@ use super::large_calls::{ROOT, jobs_of, roomy, with_acls, with_settings};
 use super::rig::{Rig, node_id};
 use crate::base::id::{ConnId, ReplicaId, Term};
 use crate::base::metric::Id;
+use crate::config::RelayConfig;
 use crate::consensus::{Leadership, Notice};
 use crate::forward::servers::Neighbour;
 use crate::server::io::{Input, Relay, Settings};
@@ -127,8 +128,8 @@ fn a_follower_catches_up_before_it_denies_a_token() {
 
 #[test]
 fn a_relay_parses_on_its_pool_and_leaves_the_token_to_the_servers() {
-    let relay = Some(Relay { servers: vec!["a:1".to_owned()], ..Relay::default() });
-    let mut rig = with_settings(Settings { relay, acl_enabled: true, ..roomy() });
+    let relay = Some(Relay::from(RelayConfig { servers: vec!["a:1".to_owned()], ..RelayConfig::default() }));
+    let mut rig = with_settings(Settings { relay, ..roomy() }.with(|it| it.acl_enabled = true));
     rig.server.forwarding.servers.set_neighbours(vec![leader()]);
     assert_eq!(send(&mut rig, PUT, "", &items(20_000)), (vec!["parse"], 0));
     let id = rig.server.calls.ids().next().unwrap();
@@ -156,7 +157,7 @@ fn too_many_items_are_named_as_such() {
 #[test]
 fn the_longest_turn_is_reported_once() {
     use crate::server::machine::Machine;
-    let mut rig = with_settings(Settings { prometheus: true, ..roomy() });
+    let mut rig = with_settings(roomy().with(|it| it.prometheus = true));
     [250, 500, 125].map(std::time::Duration::from_millis).into_iter().for_each(|took| rig.server.note_turn(took));
     for seconds in ["0.5", "0"] {
         let (_, conn) = begin(&mut rig, "GET /v1/metrics?format=prometheus", "", "");

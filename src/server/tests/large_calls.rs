@@ -37,7 +37,7 @@ pub(super) fn with_acls() -> Rig {
 }
 
 pub(super) fn with_acls_and(settings: Settings) -> Rig {
-    let mut rig = with_settings(Settings { acl_enabled: true, ..settings });
+    let mut rig = with_settings(settings.with(|it| it.acl_enabled = true));
     let token =
         AclToken { accessor_id: node_id(99), secret_id: ROOT.into(), kind: "management".into(), ..Default::default() };
     rig.apply_and_notify(Command::AclBootstrap { token: Box::new(token), reset_index: 0 });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::rig::{Rig, settings};
+use crate::config::RelayConfig;
 use crate::forward::servers::Neighbour;
 use crate::server::io::{Relay, Settings};
 use crate::state::State;
@@ -11,7 +12,7 @@ use crate::wire::first_byte::FirstByte;
 
 #[test]
 fn a_raft_link_to_a_relay_is_refused_and_leaves_its_servers_alone() {
-    let relay = Some(Relay { servers: vec!["a:1".to_owned()], ..Relay::default() });
+    let relay = Some(Relay::from(RelayConfig { servers: vec!["a:1".to_owned()], ..RelayConfig::default() }));
     let mut rig = Rig::with(Settings { relay, ..settings() }, State::new(), BTreeMap::new());
     let leader = Neighbour { address: "a:1".into(), id: "a".into(), name: "a".into(), leads: true, is_alive: true };
     rig.server.forwarding.servers.set_neighbours(vec![leader]);

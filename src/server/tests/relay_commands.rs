@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::rig::{Rig, settings};
 use crate::api::auth::certificates::{CertificatePolicy, Role};
 use crate::base::id::ConnId;
+use crate::config::RelayConfig;
 use crate::conn::Refusal;
 use crate::forward::servers::Neighbour;
 use crate::server::forwarding::Purpose;
@@ -18,7 +19,7 @@ use crate::wire::rpc::RequestHead;
 
 /// Returns a relay in front of one Nomad server with mTLS, and its connection to that server.
 fn relay() -> (Rig, ConnId) {
-    let relay = Some(Relay { servers: vec!["a:1".to_owned()], ..Relay::default() });
+    let relay = Some(Relay::from(RelayConfig { servers: vec!["a:1".to_owned()], ..RelayConfig::default() }));
     let certificates = CertificatePolicy { dials_as: Role::Node, servers_check_names: true, ..Default::default() };
     let mut rig = Rig::with(Settings { relay, audit: true, certificates, ..settings() }, State::new(), BTreeMap::new());
     let server = Neighbour { address: "a:1".into(), is_alive: true, ..Neighbour::default() };

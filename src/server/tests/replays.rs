@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::rig::{Rig, settings, write};
 use super::sessions::{manager, stamped};
-use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::acl::{
     AclPolicy, AclToken, AclTokenUpsertRequest, AclTokenUpsertResponse, OneTimeTokenUpsertResponse,
@@ -57,7 +56,7 @@ fn too_many_tokens(token: &str) -> Raw {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut rig = Rig::with(Settings { acl_enabled: true, ..settings() }, State::new(), BTreeMap::new());
+        let mut rig = Rig::with(settings().with(|it| it.acl_enabled = true), State::new(), BTreeMap::new());
         let (_, root) = manager(&mut rig);
         let policy = AclPolicy { name: "narrow".to_owned(), rules: RULES.to_owned(), ..AclPolicy::default() };
         rig.apply(Command::AclUpsertPolicies { policies: vec![policy] });

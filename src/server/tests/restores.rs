@@ -73,7 +73,8 @@ fn a_restore_needs_the_keys_of_its_variables() {
 fn the_backup_after_a_restore_waits_for_the_snapshots_keys_but_not_for_ever() {
     for are_loaded in [true, false] {
         let backup_every = Duration::from_secs(3600);
-        let mut rig = with_settings(Settings { backup_every, gives_open_snapshots: true, ..super::rig::settings() });
+        let mut rig =
+            with_settings(super::rig::settings().with(|it| (it.backup_every, it.is_half) = (backup_every, true)));
         super::stored_secrets::learn_members(&mut rig);
         rig.wait(Duration::from_secs(1));
         assert!(matches!(rig.backups.pop(), Some(BackupRequest::Look { .. })));

@@ -388,7 +388,7 @@ pub(super) fn manager(rig: &mut Rig) -> (String, String) {
 // Whoever leaks a token once would have a session for a day after it was taken back.
 #[test]
 fn a_session_ends_with_the_token_that_opened_it() {
-    let settings = Settings { acl_enabled: true, ..settings() };
+    let settings = settings().with(|it| it.acl_enabled = true);
     let mut rig = Rig::with(settings, State::new(), BTreeMap::new());
     let (accessor_id, secret) = manager(&mut rig);
     let key = SessionKey(vec![1; 16]);

@@ -18,7 +18,7 @@ use crate::wire::entry::{Command, Entry};
 /// Returns a leader that does not convert before [`convert`].
 fn leader_on(state: State, rig: Option<&Rig>) -> Rig {
     let keys = rig.map(|rig| rig.keys.clone()).unwrap_or_default();
-    let mut leader = Rig::idle(Settings { acl_enabled: true, audit: false, ..roomy() }, state, keys);
+    let mut leader = Rig::idle(Settings { audit: false, ..roomy() }.with(|it| it.acl_enabled = true), state, keys);
     leader.server.tasks.conversion.is_off = true;
     leader.lead(2);
     leader

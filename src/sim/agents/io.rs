@@ -114,23 +114,15 @@ impl Process {
         let settings = cx.options.settings(self.host, self.incarnation, ClusterFile::default());
         let settings = cx.with_agent(self.host, settings);
         let reload = Reload {
+            config: settings.config,
             rpc_security: settings.rpc_security,
             http_security: settings.http_security,
             consul_security: settings.consul_security,
-            verify_tls_names: settings.verify_tls_names,
             certificates: settings.certificates,
             tls_changed: false,
-            rpc_max_conns_per_client: 0,
-            http_max_conns_per_client: 0,
-            consul_max_conns_per_client: 0,
-            proxy_protocol_from: settings.proxy_protocol_from,
             dial_tls: settings.dial_tls,
-            backup_every: Duration::ZERO,
-            backup_keep: 0,
             relay: settings.relay,
-            recursion: settings.recursion,
             dns_token: settings.dns_token,
-            recovery_token: settings.recovery_token,
             consul_token: settings.consul_token,
             enrolment: None,
         };

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::api::auth::secrets::Entropy;
-use crate::config::{Admit, LikeConsul};
+use crate::config::{Admit, Config, LikeConsul};
 use crate::server::io::{ClusterSecrets, KnownServers, Relay, Settings};
 use crate::sim::host::machine::{Host, replica_id, server_id};
-use crate::sim::options::{ELECTION_TIMEOUT, RELAY};
+use crate::sim::options::{ELECTION_TIMEOUT, relay_of};
 
 use super::{Network, ProjectMutant};
 
@@ -65,20 +65,21 @@ impl Network {
     fn common_settings(&mut self, number: usize, ip: u8) -> Settings {
         let (seed, container) = (self.rng.next_u64(), &self.containers[number]);
         let has_consul_membership = self.mutant != Some(ProjectMutant::AnyDatacenter);
+        let base = Settings::for_tests();
         Settings {
-            name: container.name.clone(),
-            datacenter: format!("dc{}", container.project),
-            advertise_rpc: address(ip).to_string(),
-            election_timeout: ELECTION_TIMEOUT,
-            like_consul: LikeConsul {
+            config: Config {
+                name: container.name.clone(),
+                datacenter: format!("dc{}", container.project),
+                election_timeout: ELECTION_TIMEOUT,
                 counts_any: true,
                 admit: Admit::All,
-                has_consul_membership,
-                ..LikeConsul::default()
+                like_consul: LikeConsul { has_consul_membership, ..LikeConsul::default() },
+                ..base.config
             },
+            advertise_rpc: address(ip).to_string(),
             entropy: Entropy(std::array::from_fn(|nth| seed.to_le_bytes()[nth % 8])),
             seed,
-            ..Settings::for_tests()
+            ..base
         }
     }
 
@@ -93,13 +94,15 @@ impl Network {
         Settings {
             server_id: server_id(number),
             replica: replica_id(number),
-            bootstrap_expect,
-            join: if asks_nobody { Vec::new() } else { self.join_list(container.project) },
             cluster: container.volume.cluster.clone(),
             cluster_secrets: ClusterSecrets { kept: container.volume.secret.clone(), ..ClusterSecrets::default() },
-            dead_server_after: Duration::from_secs(hours * 3600),
             ..common
         }
+        .with(|it| {
+            it.bootstrap_expect = bootstrap_expect;
+            it.join = if asks_nobody { Vec::new() } else { self.join_list(container.project) };
+            it.dead_server_after = Duration::from_secs(hours * 3600);
+        })
     }
 
     pub(super) fn agent_settings(&mut self, number: usize, ip: u8) -> Settings {
@@ -107,13 +110,14 @@ impl Network {
         let container = &self.containers[number];
         let own_server = container.is_server.then(|| (address(ip).to_string(), ([127, 0, 0, 1], PORT).into()));
         let relay = match &own_server {
-            Some((advertised, _)) => Relay { servers: vec![advertised.clone()], ..RELAY },
+            Some((advertised, _)) => relay_of(vec![advertised.clone()]),
             None => {
                 let fixed = container.fixed_address.map(|ip| address(ip).to_string());
                 let servers = fixed.into_iter().chain(self.join_list(container.project)).collect();
-                Relay { servers, known_servers: Some(container.known_servers.clone()), ..RELAY }
+                Relay { known_servers: Some(container.known_servers.clone()), ..relay_of(servers) }
             }
         };
-        Settings { server_id, own_server, relay: Some(relay), advertise_rpc: "127.0.0.1:1".to_owned(), ..common }
+        Settings { server_id, relay: Some(relay), advertise_rpc: "127.0.0.1:1".to_owned(), ..common }
+            .with(|it| it.own_server = own_server)
     }
 }

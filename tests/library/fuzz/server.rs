@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast::internal::api::quotas::Quotas;
 use holdfast::internal::api::{Caller, Ctx, RaftStatus, ServerEntry, ServerInfo};
 use holdfast::internal::base::id::{ConnId, Index, ReplicaId, Term};
 use holdfast::internal::base::time::{Instant, WallTime};
+use holdfast::internal::config::Config;
 use holdfast::internal::conn::Limits;
 use holdfast::internal::consensus::{Leadership, Notice, Proposal, Resolution};
 use holdfast::internal::mux::limits::Limits as MuxLimits;
@@ -99,30 +99,14 @@ pub fn ctx() -> Ctx {
         ..ServerEntry::default()
     };
     let info = ServerInfo {
+        config: Config::for_tests(),
         gossip_secret: Default::default(),
         keeps_history: true,
-        keeps_replaced: true,
-        is_open: false,
-        consul_allows: false,
         is_enrolled: false,
-        name: "hf1".into(),
         id: nodes::node_id(99),
-        region: "global".into(),
-        datacenter: "dc1".into(),
         regions: vec!["global".into()],
         rpc_addr: "127.0.0.1:4647".into(),
-        bootstrap_expect: 1,
-        verify_tls_names: false,
-        proxies: Arc::new([]),
-        acl_enabled: false,
-        variables_max_bytes: 65_536,
-        locks_min_ttl: Duration::from_secs(10),
-        max_token_ttl: Duration::from_secs(24 * 3600),
-        consul_namespace: "default".to_owned(),
-        consul_max_value_bytes: 512 * 1024,
         shares_log: false,
-        quotas: Quotas::default(),
-        gives_open_snapshots: false,
         entropy: holdfast::internal::api::auth::secrets::Entropy([7; 32]),
         config_json: "{}".into(),
     };
@@ -145,13 +129,15 @@ pub fn settings() -> Settings {
         advertise_rpc: "127.0.0.1:4647".into(),
         advertise_http: "127.0.0.1:4646".into(),
         conn: conn_limits(),
-        rpc_max_conns_per_client: 26,
-        http_max_conns_per_client: 26,
-        prometheus: true,
         seed: 1,
         version: "0".into(),
         ..Settings::for_tests()
     }
+    .with(|it| {
+        it.rpc_max_conns_per_client = 26;
+        it.http_max_conns_per_client = 26;
+        it.prometheus = true;
+    })
 }
 
 /// The server and its outside.

@@ -12,6 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::api::Ctx;
 use crate::api::answer::query_meta;
 use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_selection, coded};
 use crate::api::auth::access::{Authorization, consul_access};
@@ -20,7 +21,6 @@ use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::service::delete::misdirected;
-use crate::api::{Ctx, ServerInfo};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
@@ -56,8 +56,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &State, ctx: &Ctx) -> HandlerResult {
     let PermissionQuery { action, id, names, node_id, query, denies_by_default } = request.arguments()?;
-    let stricter = (denies_by_default && ctx.server.consul_allows)
-        .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
+    let stricter = (denies_by_default && ctx.consul_allows()).then(|| Ctx { denies_by_default, ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
     let (access, namespace) = (consul_access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
@@ -79,7 +78,7 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
         writes_node: node.map_or(access.acl.node_write(), |node| access.acl.writes_consul_node(&node.name)),
         reads_agent: access.acl.reads_consul_agent(&id),
         writes_agent: access.acl.writes_consul_agent(&id),
-        allows_by_default: ctx.server.acl_enabled && ctx.server.consul_allows,
+        allows_by_default: ctx.server.acl_enabled && ctx.consul_allows(),
         has_consul_tokens: state.consul_acl().views_from("").next().is_some(),
         is_consul_token: access.has_consul_token(state),
         is_drained: node.is_some_and(|node| state.is_drained(node)),

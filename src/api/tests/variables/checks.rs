@@ -149,8 +149,8 @@ fn valid_edge_case_writes_are_accepted() {
 fn limits_are_those_of_the_configuration() {
     let mut world = world();
     let limits = |world: &mut World, bytes, ttl| {
-        let info = ServerInfo { variables_max_bytes: bytes, locks_min_ttl: ttl, ..(*world.ctx.server).clone() };
-        world.ctx.server = Arc::new(info);
+        let config = &mut Arc::make_mut(&mut world.ctx.server).config;
+        (config.variables_max_bytes, config.locks_min_ttl) = (bytes, ttl);
     };
     let value = "x".repeat(512 * 1024);
     let large = changed(write("set", "p"), |var| var.items = items(&[("k", &value)]));

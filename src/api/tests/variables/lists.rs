@@ -54,7 +54,7 @@ fn a_list_in_json_is_the_same_as_one_converted_from_msgpack() {
     let narrow = world.token_with(1, r#"namespace "*" { variables { path "a/*" { capabilities = ["list"] } } }"#);
     let mut bodies = Vec::new();
     for is_narrow in [false, true] {
-        world.ctx.server = Arc::new(ServerInfo { acl_enabled: is_narrow, ..ServerInfo::clone(&world.ctx.server) });
+        Arc::make_mut(&mut world.ctx.server).config.acl_enabled = is_narrow;
         for query in ["", "namespace=*", "prefix=a/&per_page=2&reverse=true", "prefix=none", "prefix=b&pretty"] {
             let (method, path, query) = ("GET".to_owned(), "/v1/vars".to_owned(), query.to_owned());
             let headers = vec![("x-nomad-token".to_owned(), narrow.clone())];

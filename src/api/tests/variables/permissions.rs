@@ -47,7 +47,7 @@ fn guarded() -> World {
         let request = changed(write("lock-acquire", &path), |var| var.lock = lock(ID));
         assert_eq!(applied(&mut world, &request).result, "ok");
     }
-    world.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..(*world.ctx.server).clone() });
+    Arc::make_mut(&mut world.ctx.server).config.acl_enabled = true;
     let policy = AclPolicy { name: "p".to_owned(), rules: RULES.to_owned(), ..AclPolicy::default() };
     world.write(Command::AclUpsertPolicies { policies: vec![policy] });
     let tokens = vec![token(MANAGER, "management", &[]), token(TOKEN, "client", &["p"])];

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use crate::base::host::Host;
 use crate::base::network::Network;
-use crate::base::service::recursion::RecursionOptions;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
 use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER, Lent};
 use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
+use crate::config::recursion::RecursionOptions;
 use crate::console::log_line;
 use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, Verdict};
 use crate::edge::enrolment::store::Credentials;
@@ -178,6 +178,7 @@ impl TakeOver {
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
+            switched_on: consul.switched_on.clone(),
             recursion: recursion(&consul.recursion, &plan.agent.recursion, machine.is_edited()),
             address: if is_routed && !machine.is_edited() { None } else { consul.address.or(plan.agent.address) },
             meta: consul.meta.clone(),

@@ -142,9 +142,9 @@ impl Machine {
             }
         }
         let lists = [
-            ("consul", &wanted.consul, old.consul_addresses()),
-            ("consul_https", &wanted.https, old.listen_consul_https.clone()),
-            ("dns", &wanted.dns, old.dns_addresses()),
+            ("consul", &wanted.consul, &old.listen_consul),
+            ("consul_https", &wanted.https, &old.listen_consul_https),
+            ("dns", &wanted.dns, &old.listen_dns),
         ];
         for (key, wanted, present) in lists {
             // The editor chooses the addresses, and may have listed some in place of a wildcard.

@@ -73,9 +73,7 @@ impl Machine {
         let of_unit = self.unit.map(|unit| unit.socket_addresses(&format!("-{}", port.name()))).unwrap_or_default();
         let running = self.config.as_ref().filter(|_| self.is_running());
         let held = running
-            .map(|config| {
-                [config.consul_addresses(), config.listen_consul_https.clone(), config.dns_addresses()].concat()
-            })
+            .map(|config| [&config.listen_consul[..], &config.listen_consul_https, &config.listen_dns].concat())
             .unwrap_or_default();
         let mut further = Vec::new();
         for address in wanted.into_iter().filter(|address| !of_unit.contains(address)) {

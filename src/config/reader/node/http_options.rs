@@ -2,11 +2,11 @@
 
 use toml::de::DeValue;
 
-use super::{Reader, Table, checked, text};
+use super::{Reader, Table, text};
 use crate::base::host::Host;
 use crate::base::secret;
 use crate::base::service::{HttpOptions, Probe, Trust};
-use crate::config::check::{Checked, wrong_type};
+use crate::config::check::{Checked, check, wrong_type};
 use crate::config::keys::Kind;
 
 /// Maximum size of the names and values of a check's headers.
@@ -19,7 +19,7 @@ impl Reader {
     pub(super) fn add_http_options(&mut self, table: &Table<'_>, probe: Probe) -> Probe {
         let headers = self.field(table, "headers", headers).unwrap_or_default();
         let server_name = self.field(table, "tls_server_name", |value| tls_server_name(text(value)?));
-        let ca_file = self.field(table, "tls_ca_file", |value| match checked(Kind::Path, value)? {
+        let ca_file = self.field(table, "tls_ca_file", |value| match check(table.name, Kind::Path, value)? {
             Checked::Path(path) => Ok(Trust::File(path)),
             _ => Err(wrong_type(Kind::Path, value.type_str())),
         });

@@ -128,7 +128,6 @@ impl Translator<'_> {
             ("consul.ui", agent.process.has_ui.to_string()),
             ("dns.domain", quoted(&agent.zone.domain)),
             ("dns.ttl", format!("{}s", agent.zone.ttl_seconds)),
-            ("dns.truncate", agent.zone.truncates.to_string()),
             ("dns.recursors", list(&agent.recursion.recursors)),
             ("dns.recursor_timeout", format!("{}ms", agent.recursion.timeout.as_millis())),
             ("node.allow_commands", agent.allows_commands.to_string()),
@@ -138,9 +137,7 @@ impl Translator<'_> {
         ] {
             self.set(key, value);
         }
-        if agent.zone.is_only_passing {
-            self.set("dns.only_passing", true);
-        }
+        agent.switched_on.iter().for_each(|key| self.set(key, true));
         agent.process.limits.iter().for_each(|(key, value)| self.set(key, value));
     }
 

@@ -78,11 +78,23 @@ pub(in crate::edge::consul) struct Setting {
     off: &'static [&'static str],
     join: Ruling,
     agent: Ruling,
+    /// Whether [`switch`] has made the row.
+    is_switch: bool,
 }
 
 /// Returns a row with the same verdict in both modes.
 const fn row(path: &'static str, kind: Kind, both: Ruling) -> Setting {
-    Setting { path, kind, older: &[], flags: &[], off: &[], join: both, agent: both }
+    Setting { path, kind, older: &[], flags: &[], off: &[], join: both, agent: both, is_switch: false }
+}
+
+/// Returns the row of a flag that becomes the value of holdfast's `key`, which is off by default, in both modes.
+const fn switch(path: &'static str, key: &'static str) -> Setting {
+    Setting { is_switch: true, ..row(path, Flag, (Taken, key)) }
+}
+
+/// Returns Consul's path and holdfast's key for each such flag.
+pub(crate) fn switches() -> impl Iterator<Item = (&'static str, &'static str)> {
+    TABLE.iter().filter(|row| row.is_switch).map(|row| (row.path, row.join.1))
 }
 
 impl Setting {
@@ -284,8 +296,8 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
         .older(&["recursor"]).flags(&["recursor"]),
     row("dns_config.service_ttl", Map, (Taken, "dns.ttl")),
     row("dns_config.node_ttl", Text, (Taken, "dns.ttl")),
-    row("dns_config.enable_truncate", Flag, (Taken, "dns.truncate")),
-    row("dns_config.only_passing", Flag, (Taken, "dns.only_passing")),
+    switch("dns_config.enable_truncate", "dns.truncate"),
+    switch("dns_config.only_passing", "dns.only_passing"),
     row("dns_config.a_record_limit", Text, (Changed, "an answer has as many records as fit")),
     row("dns_config.recursor_timeout", Text, (Taken, "dns.recursor_timeout")),
     row("dns_config.recursor_strategy", Text, (Changed, "recursors are asked in their order")).off(&["sequential"]),

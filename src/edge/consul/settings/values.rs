@@ -9,10 +9,10 @@ use super::access::Acls;
 use super::process::Process;
 use super::read::{Finding, Given, Reader};
 use super::table::{Mode, Verdict};
-use crate::base::service::recursion::{RECURSORS_MAX, RecursionOptions, TIMEOUTS, parse_recursor};
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
 use crate::config::consul::{ConsulTls, parse_ip};
+use crate::config::recursion::{RECURSORS_MAX, RecursionOptions, TIMEOUTS, parse_recursor};
 use crate::config::{Config, Overrides};
 use crate::edge::net::interfaces;
 use crate::edge::node::services_dir;
@@ -30,6 +30,8 @@ pub(crate) struct ConsulSettings {
     pub(crate) datacenter: Option<String>,
     pub(crate) meta: BTreeMap<String, String>,
     pub(crate) zone: ZoneOptions,
+    /// The keys of [`switches`](super::switches) that are on.
+    pub(crate) switched_on: Vec<&'static str>,
     pub(crate) recursion: RecursionOptions,
     /// The address that the agent advertises, if the files name one.
     pub(crate) address: Option<IpAddr>,
@@ -132,9 +134,8 @@ impl Reader {
             zone: ZoneOptions {
                 domain: domain.unwrap_or(ZoneOptions::default().domain),
                 ttl_seconds: self.ttl_seconds(),
-                truncates: self.is_on("dns_config.enable_truncate"),
-                is_only_passing: self.is_on("dns_config.only_passing"),
             },
+            switched_on: super::switches().filter(|(path, _)| self.is_on(path)).map(|(_, key)| key).collect(),
             recursion: RecursionOptions {
                 recursors: self.recursors(),
                 timeout: self.recursor_timeout(),

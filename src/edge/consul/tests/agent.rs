@@ -25,10 +25,9 @@ fn config(flags: &str, texts: &[&str]) -> Config {
 #[test]
 fn dev_is_one_open_server_on_loopback_with_the_page() {
     let config = config("-dev -data-dir /unused -client 0.0.0.0", &[]);
-    let like = config.like_consul;
-    assert_eq!((config.bootstrap_expect, &config.data_dir, like.admit), (1, &None, Admit::All));
-    assert!(like.is_open && like.has_ui && !config.acl_enabled);
-    let addresses = (config.listen_rpc, config.consul_addresses(), config.dns_addresses());
+    assert_eq!((config.bootstrap_expect, &config.data_dir, config.admit), (1, &None, Admit::All));
+    assert!(config.is_open && config.consul_ui && !config.acl_enabled);
+    let addresses = (config.listen_rpc, &config.listen_consul, &config.listen_dns);
     assert_eq!(format!("{addresses:?}"), "(127.0.0.1:8300, [[::]:8500], [[::]:8600])");
 }
 
@@ -47,7 +46,7 @@ fn flags_win_over_files_and_lists_add_up() {
         format!("--config-dir {dir} -node=flag -dc flag -join b:9 -data-dir=/d -node-meta k:v:w -config-dir={dir}");
     let config = config(&flags, &["datacenter = \"hcl\" bind_addr = \"{{ GetPrivateIP }}\""]);
     assert_eq!([&config.name, &config.datacenter, &config.node.meta["k"]], ["flag", "hcl", "v:w"]);
-    assert_eq!((&*config.zone.domain, config.bootstrap_expect), ("a", 0));
+    assert_eq!((&*config.dns_domain, config.bootstrap_expect), ("a", 0));
     assert_eq!(config.join, ["b:9", "a:8300"]);
     assert_eq!((config.data_dir, config.advertise_rpc), (Some("/d/holdfast".into()), Some("10.0.0.5:8300".to_owned())));
 }
@@ -69,10 +68,10 @@ fn a_join_list_leads_to_the_servers_ports() {
 fn acls_and_the_gossip_key_decide_which_servers_are_admitted() {
     let acls = "acl { enabled = true tokens { initial_management = \"my root\" default = \"d\" agent = \"a\" } }";
     let (one, three) = ("-server -bootstrap -data-dir /d", "-server -bootstrap-expect 3 -data-dir /d");
-    let like = config(one, &[acls]).like_consul;
-    assert_eq!((like.admit, like.allows_by_default), (Admit::Secret, true));
-    let like = config(&format!("{three} {KEY}"), &[acls, "acl_default_policy = \"deny\""]).like_consul;
-    assert_eq!((like.admit, like.allows_by_default), (Admit::File, false));
+    let server = config(one, &[acls]);
+    assert_eq!((server.admit, server.allows_by_default()), (Admit::Secret, true));
+    let server = config(&format!("{three} {KEY}"), &[acls, "acl_default_policy = \"deny\""]);
+    assert_eq!((server.admit, server.allows_by_default()), (Admit::File, false));
     assert!(read(three, &[acls]).unwrap_err().contains("need the setting encrypt"));
     let secrets = read(one, &[acls]).unwrap().secrets;
     assert_eq!([secrets.initial.0, secrets.consul.0, secrets.dns.0, secrets.agent.0], ["my root", "d", "d", "a"]);
@@ -82,9 +81,9 @@ fn acls_and_the_gossip_key_decide_which_servers_are_admitted() {
 fn a_server_that_has_had_a_gossip_key_stays_closed() {
     let dir = tempfile::tempdir().unwrap();
     let flags = format!("-server -bootstrap -data-dir {}", dir.path().display());
-    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::All);
+    assert_eq!(config(&flags, &[]).admit, Admit::All);
     read(&format!("{flags} {KEY}"), &[]).unwrap().gossip_key.remember(dir.path()).unwrap();
-    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::File);
+    assert_eq!(config(&flags, &[]).admit, Admit::File);
     assert_eq!(read(&flags, &[]).unwrap().secrets.cluster.0, "");
     fs::create_dir(dir.path().join("serf")).unwrap();
     fs::write(dir.path().join("serf/local.keyring"), format!("[{:?}]", &KEY["-encrypt=".len()..])).unwrap();

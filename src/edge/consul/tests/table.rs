@@ -68,7 +68,7 @@ fn result(mode: Mode, texts: &[&str]) -> String {
     let it = read(mode, texts);
     let acls = (it.acls.are_on(), it.acls.denies, it.acls.persists_tokens, &it.acls.local.default, &it.acls.local.dns);
     let node = (&it.name, &it.datacenter, &it.meta, &it.address, &it.data_dir, it.allows_commands, it.is_server);
-    format!("{acls:?} {node:?} {:?}", (&it.zone, &it.recursion, &it.http, &it.dns, &it.https, &it.tls))
+    format!("{acls:?} {node:?} {:?}", (&it.zone, &it.switched_on, &it.recursion, &it.http, &it.dns, &it.https, &it.tls))
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::base::service::recursion::RECURSORS_MAX;
 use crate::base::service::zone::ZoneOptions;
+use crate::config::recursion::RECURSORS_MAX;
 use crate::edge::consul::settings::read::{PATH_BYTES_MAX, Reader, VALUES_MAX, flatten};
 use crate::edge::consul::settings::{ConsulSettings, Mode, Verdict};
 use crate::wire::hcl::Value;
@@ -28,10 +28,8 @@ fn a_later_file_wins_and_blocks_are_merged() {
     assert_eq!((settings.name.as_deref(), settings.datacenter.as_deref()), (Some("b"), Some("east")));
     assert_eq!(format!("{:?}", settings.meta), r#"{"Rack": "4", "os": "x"}"#);
     assert_eq!(addresses(&settings), "[127.0.0.1:1] [127.0.0.1:53] None");
-    assert_eq!(
-        settings.zone,
-        ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true, is_only_passing: false }
-    );
+    assert_eq!(settings.zone, ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5 });
+    assert_eq!(settings.switched_on, ["dns.truncate"]);
     assert!(settings.allows_commands && !settings.is_server && settings.losses().count() == 0);
 }
 

@@ -9,6 +9,7 @@ use rustix::process::geteuid;
 use crate::base::size::{TEXT_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::config::consul::{ConsulSources, GivenSecrets};
+use crate::config::keys::OnReload;
 use crate::config::node::NodeConfig;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
@@ -173,8 +174,8 @@ impl ConfigReader {
     pub(super) fn read_again(&self, running: &Config, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
         // A changed region takes effect only at a restart, so the certificate must fit the present one.
         let read = ConfigSource::with_files(self.0(&running.node.consul)?, Some(&running.region))?;
-        if read.config.tls.enrolment_dir != running.tls.enrolment_dir {
-            return Err(vec!["enrolment.dir has changed, which needs a restart".to_owned()]);
+        if let Some(key) = running.changed_keys(&read.config).iter().find(|key| key.on_reload == OnReload::Refused) {
+            return Err(vec![format!("{} has changed, which needs a restart", key.name)]);
         }
         let mut read = read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))?;
         // A new directory takes effect only at a restart.
@@ -286,8 +287,9 @@ impl ConfigSource {
         let enrolment = record.map(|record| record.held(&tls));
         let mut relay = config.relay.as_ref().map(relay_settings).transpose();
         if let (Ok(Some(relay)), Some(held)) = (&mut relay, &enrolment) {
-            let newer: Vec<String> = held.servers.iter().filter(|one| !relay.servers.contains(one)).cloned().collect();
-            relay.servers.extend(newer);
+            let newer: Vec<String> =
+                held.servers.iter().filter(|one| !relay.keys.servers.contains(one)).cloned().collect();
+            relay.keys.servers.extend(newer);
         }
         let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
         let [consul_token, dns_token] = configured_tokens(&config)?;
@@ -313,17 +315,7 @@ impl ConfigSource {
 pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
     let read = |path| read_token("relay.token_file", path, TOKEN_BYTES_MAX);
     let token = config.token_file.as_deref().map(read).transpose()?.unwrap_or_default();
-    Ok(Relay {
-        servers: config.servers.clone(),
-        token,
-        says_who: config.proxy_protocol,
-        migrates: config.migrate,
-        transfer_timeout: config.transfer_timeout,
-        replay_bytes: config.replay_bytes,
-        stale_lookups: config.stale_lookups,
-        known_servers: None,
-        node: None,
-    })
+    Ok(Relay { token, ..config.clone().into() })
 }
 
 /// Reads the token in the file that the configuration key `key` names.

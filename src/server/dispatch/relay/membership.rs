@@ -49,7 +49,7 @@ impl Server {
         if matches!(request.call, AgentCall::Join(_)) && !like.is_consul_agent {
             return self.end_membership_call(now, id, Err(with_status(403, NOT_FOR_ENROLLED)));
         }
-        let (token, recovery) = (&request.query.auth_token, &self.settings.recovery_token.0);
+        let (token, recovery) = (&request.query.auth_token, &self.settings.given.recovery.0);
         if !recovery.is_empty() && !request.is_token_lent && token_digest(token) == token_digest(recovery) {
             let all = ServicePermissions { has_acls: true, writes_agent: true, ..ServicePermissions::default() };
             let permissions = ServicePermissions { accessor: "agent_recovery".into(), ..all };
@@ -69,7 +69,7 @@ impl Server {
     /// Carries out such a call if its caller's permissions allow that.
     pub(super) fn on_membership_permissions(&mut self, now: Instant, id: CallId, permissions: &ServicePermissions) {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
-        let is_near = self.settings.like_consul.is_open && conn.is_some_and(|it| self.conns.is_in_local_network(it));
+        let is_near = self.settings.is_open && conn.is_some_and(|it| self.conns.is_in_local_network(it));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         let Some(request) = active.for_agent.clone() else { return };
         active.accessor.clone_from(&permissions.accessor);

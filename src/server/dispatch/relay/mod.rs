@@ -95,7 +95,7 @@ impl Server {
         let (Some(relay), Some(settings)) = (&self.relay, &self.settings.relay) else { return };
         if ["/v1/session/", "/v1/agent/", "/v1/status/"].iter().any(|start| request.path.starts_with(start)) {
             let agent = Arc::make_mut(&mut self.http.info.agent);
-            agent.awaits_join = settings.servers.is_empty() && self.forwarding.servers.neighbours().is_empty();
+            agent.awaits_join = settings.keys.servers.is_empty() && self.forwarding.servers.neighbours().is_empty();
             agent.lacks_servers = !relay.discovery.reaches_a_server(&self.forwarding.servers);
             agent.lacks_acls = relay.server_rules.lacks_acls();
             // The settings have the node even while the agent is stopping, when a session must still be tied.

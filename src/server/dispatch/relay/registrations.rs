@@ -35,8 +35,7 @@ impl Server {
         let from = active.query.caller.peer.ip().to_canonical();
         let (is_loopback, is_own) =
             (from.is_loopback(), is_in_local_network && relay.agent.node_address() == Some(from));
-        let (is_open, has_acls) =
-            (is_in_local_network && self.settings.like_consul.is_open, relay.server_rules.has_acls());
+        let (is_open, has_acls) = (is_in_local_network && self.settings.is_open, relay.server_rules.has_acls());
         // Until the servers have told their rules, they may have ACLs.
         let is_loopback = is_loopback || (is_open && relay.server_rules.lacks_acls());
         let peer = Peer { is_local: is_loopback || is_in_local_network, is_loopback, is_open, has_acls };
@@ -70,8 +69,8 @@ impl Server {
 
     /// Asks a server for the permissions of the caller of `id`.
     pub(super) fn ask_about_caller(&mut self, now: Instant, id: CallId, mut question: PermissionQuery) {
-        let (Some(active), like) = (self.calls.active(id), &self.settings.like_consul) else { return };
-        question.denies_by_default = like.is_open && !like.allows_by_default;
+        let Some(active) = self.calls.active(id) else { return };
+        question.denies_by_default = self.settings.is_open && !self.settings.allows_by_default();
         let (query, fields) = (Query { body: question.to_shared(), ..active.query.clone() }, active.fields.clone());
         self.calls.ask(now, Origin::Agent(id), query, fields);
     }

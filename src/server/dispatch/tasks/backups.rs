@@ -61,7 +61,7 @@ impl Server {
     pub(in crate::server::dispatch) fn backup_contents(&mut self, state: &State) -> BackupContents {
         let ctx = self.own_ctx();
         // Without ACLs, anybody may save such a snapshot by hand.
-        let is_open = self.settings.gives_open_snapshots && !self.settings.acl_enabled;
+        let is_open = self.settings.gives_open_snapshots() && !self.settings.acl_enabled;
         let mut state = state.clone();
         let for_token = self.backup_token(&state).and_then(|token| KeysForToken::new(token, &mut state, &ctx));
         let (state, meta) = snapshot::contents(&state, &ctx, is_open);
@@ -73,14 +73,14 @@ impl Server {
     fn backup_token(&self, state: &State) -> Option<&Token> {
         let token = &self.settings.initial_token;
         let manages = || state.token_by_secret(&token.0).is_some_and(|found| found.is_management());
-        let is_configured = self.settings.gives_open_snapshots && self.settings.acl_enabled && !token.0.is_empty();
+        let is_configured = self.settings.gives_open_snapshots() && self.settings.acl_enabled && !token.0.is_empty();
         (is_configured && manages()).then_some(token)
     }
 
     /// Reports that a container's backups open only with a key that nobody has.
     pub(in crate::server::dispatch) fn recovery_key_condition(&self) -> Option<Condition> {
         let state = self.current_state.load();
-        let needs_key = self.settings.gives_open_snapshots && self.settings.acl_enabled && self.tasks.backups.is_on();
+        let needs_key = self.settings.gives_open_snapshots() && self.settings.acl_enabled && self.tasks.backups.is_on();
         (needs_key && recovery_key::is_unsaved(&state) && self.backup_token(&state).is_none()).then(|| {
             let cause = "the scheduled snapshots open only with the recovery key, which nobody has fetched";
             let remedy = "run \"holdfast operator keyring recovery-key\" and keep the key apart from the snapshots";

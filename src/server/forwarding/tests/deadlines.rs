@@ -39,7 +39,7 @@ pub(super) fn acquire(rig: &mut Rig) -> ConnId {
 /// Returns a pair whose forwarder has its session, and merges writes.
 fn warm(via: Via) -> Pair {
     let mut pair = Pair::with_leader(via, own_sessions::leader_with(pair::of_cluster(), 1));
-    pair.entry().server.settings.relay.iter_mut().for_each(|relay| relay.replay_bytes = 1 << 20);
+    pair.entry().server.settings.relay.iter_mut().for_each(|relay| relay.keys.replay_bytes = 1 << 20);
     write_keys(pair.entry());
     pair.wait(Duration::from_secs(1));
     pair
@@ -159,7 +159,7 @@ fn a_deposed_leader_holds_an_unresolved_write_no_longer_than_any_call() {
 #[test]
 fn a_read_passes_over_the_silent_servers_of_another_region() {
     let regions = vec![("west".to_owned(), vec!["w1:1".to_owned(), "w2:1".to_owned()])];
-    let mut rig = rig_with(Settings { regions, ..settings() });
+    let mut rig = rig_with(settings().with(|it| it.regions = regions));
     connect(&mut rig, "w1:1");
     let conn = read(&mut rig, "west", true);
     rig.wait(2 * LATE_SILENCE + HOLD);

@@ -101,7 +101,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let mut rng = Rng::from_seed(seed);
-        let settings = Settings { acl_enabled: true, audit: true, ..settings() };
+        let settings = Settings { audit: true, ..settings() }.with(|it| it.acl_enabled = true);
         let namespaces = ["default".to_owned(), settings.consul_namespace.clone()];
         let mut leader = Rig::with(settings, State::new(), Default::default());
         let members = Membership { voters: vec![leader.server.settings.replica], ..Membership::default() };

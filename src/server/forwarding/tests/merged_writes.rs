@@ -41,7 +41,7 @@ fn send(rig: &mut Rig, requests: &[(&str, KvWriteRequest)]) -> Vec<ConnId> {
 /// Returns a pair whose forwarder has just seen many callers.
 fn busy(via: Via) -> Pair {
     let mut pair = Pair::with_leader(via, own_sessions::leader_with(Settings { audit: true, ..pair::of_cluster() }, 1));
-    pair.entry().server.settings.relay.iter_mut().for_each(|relay| relay.replay_bytes = 1 << 20);
+    pair.entry().server.settings.relay.iter_mut().for_each(|relay| relay.keys.replay_bytes = 1 << 20);
     send(pair.entry(), &vec![(HOST, request("set", "first", 1)); 40]);
     pair.exchange();
     pair.leader.proposed.clear();

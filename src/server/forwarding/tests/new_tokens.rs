@@ -11,7 +11,7 @@ const TARGETS: [&str; 3] = ["/v1/event/stream", "/v1/agent/monitor", "/v1/vars?s
 
 /// Sends a request with an unknown token to a follower. Returns the ID of the read index that it asks for.
 fn ask(target: &str, leader: Option<u64>) -> (Rig, ConnId, CallId) {
-    let mut rig = rig_with(Settings { acl_enabled: true, ..settings() });
+    let mut rig = rig_with(settings().with(|it| it.acl_enabled = true));
     follow(&mut rig, leader);
     let conn = rig.dial_http();
     rig.say(conn, format!("GET {target} HTTP/1.1\r\nHost: a\r\nX-Nomad-Token: {SECRET}\r\n\r\n").as_bytes());

@@ -7,6 +7,7 @@ use super::own_sessions::leader_with;
 use super::{SECOND, follow, rig_with};
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
+use crate::config::RelayConfig;
 use crate::consensus::{Leadership, Notice};
 use crate::server::io::{Input, Listener, Relay, Settings};
 use crate::server::tests::rig::{Rig, settings};
@@ -62,7 +63,12 @@ impl Pair {
             }
             Via::Relay => {
                 let (servers, transfer_timeout) = (vec![SECOND.to_owned()], Duration::from_secs(15));
-                let relay = Some(Relay { servers, migrates: true, transfer_timeout, ..Relay::default() });
+                let relay = Some(Relay::from(RelayConfig {
+                    servers,
+                    migrate: true,
+                    transfer_timeout,
+                    ..RelayConfig::default()
+                }));
                 let mut rig = Rig::with(
                     Settings { relay, cluster: settings().cluster, ..of_front },
                     State::new(),

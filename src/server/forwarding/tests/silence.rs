@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::config::RelayConfig;
 use crate::server::io::Relay;
 use crate::server::relay::calls::table;
 use crate::wire::body::node_call::{NodeUpdateResponse, NodeUpdateStatusRequest};
@@ -26,8 +27,12 @@ struct Cluster {
 impl Cluster {
     fn new(is_nomad: bool) -> Cluster {
         let servers = SERVERS.map(str::to_owned).to_vec();
-        let relay =
-            Some(Relay { servers, migrates: true, transfer_timeout: Duration::from_secs(15), ..Relay::default() });
+        let relay = Some(Relay::from(RelayConfig {
+            servers,
+            migrate: true,
+            transfer_timeout: Duration::from_secs(15),
+            ..RelayConfig::default()
+        }));
         let mut rig = Rig::with(Settings { relay, ..settings() }, State::new(), Default::default());
         rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO), Notice::Leadership(Leadership::default())]));
         for address in SERVERS {

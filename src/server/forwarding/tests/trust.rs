@@ -8,8 +8,9 @@ use super::super::{effective_caller, is_on_loopback};
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
 use crate::api::service::agentless::NOT_LOCAL;
-use crate::api::{Caller, ProvenNode, quotas::Quotas};
+use crate::api::{Caller, ProvenNode};
 use crate::base::network::Network;
+use crate::config::RelayConfig;
 use crate::forward::servers::Neighbour;
 use crate::server::conns::StreamUse;
 use crate::server::context::ServerContext;
@@ -36,8 +37,8 @@ fn caller(peer: &str, names: &[&str]) -> Caller {
 }
 
 fn relay_settings() -> Settings {
-    let relay = Some(Relay { servers: vec![SECOND.to_owned()], ..Relay::default() });
-    Settings { name: "web1".to_owned(), relay, ..settings() }
+    let relay = Some(Relay::from(RelayConfig { servers: vec![SECOND.to_owned()], ..RelayConfig::default() }));
+    Settings { relay, ..settings() }.with(|it| it.name = "web1".to_owned())
 }
 
 /// Returns `body` as a process with these settings forwards it for `caller`.
@@ -56,7 +57,8 @@ fn believed(settings: &Settings, conn: &Caller, body: &[u8]) -> Caller {
 fn trusting(verify_tls_names: bool) -> Settings {
     let certificates = CertificatePolicy { trusted_relays: vec![RELAY.to_owned()], ..CertificatePolicy::default() };
     let proxy_protocol_from = vec![Network::parse("10.0.0.8").unwrap()];
-    Settings { verify_tls_names, certificates, proxy_protocol_from, ..settings() }
+    Settings { certificates, ..settings() }
+        .with(|it| (it.verify_tls_names, it.proxy_protocol_from) = (verify_tls_names, proxy_protocol_from))
 }
 
 /// Sends a call on a new connection from `peer`, with a PROXY header if that is the listed relay.
@@ -105,16 +107,16 @@ fn only_servers_and_trusted_relays_are_believed() {
         );
     }
     let conn = caller("10.0.0.9:999", &[RELAY, CLIENT]);
-    assert_eq!(believed(&Settings { verify_tls_names: true, ..settings() }, &conn, &body), conn);
+    assert_eq!(believed(&settings().with(|it| it.verify_tls_names = true), &conn, &body), conn);
     // A relay does not believe even those whom a server would.
     let conn = caller("10.0.0.9:999", &[SERVER]);
-    assert_eq!(believed(&Settings { verify_tls_names: true, ..relay_settings() }, &conn, &body), conn);
+    assert_eq!(believed(&relay_settings().with(|it| it.verify_tls_names = true), &conn, &body), conn);
 }
 
 #[test]
 fn a_caller_without_a_certificate_does_not_borrow_that_of_an_untrusted_relay() {
     let certificates = CertificatePolicy { requires_certificate: true, ..CertificatePolicy::default() };
-    let settings = Settings { verify_tls_names: true, certificates, ..settings() };
+    let settings = Settings { certificates, ..settings() }.with(|it| it.verify_tls_names = true);
     for (names, is_refused) in [(&[][..], true), (&[CLI], false)] {
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), b"");
         let effective = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
@@ -155,7 +157,7 @@ fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
 
 #[test]
 fn audit_lines_name_the_caller_and_its_relay_whatever_else_the_caller_sends() {
-    let mut rig = rig_with(Settings { audit: true, acl_enabled: true, ..trusting(false) });
+    let mut rig = rig_with(Settings { audit: true, ..trusting(false) }.with(|it| it.acl_enabled = true));
     let region = GenericRequest { query: query_options() };
     for (method, body) in [
         ("Node.List", region.to_bytes()),
@@ -183,7 +185,7 @@ fn a_revoked_certificate_is_refused_through_any_relay() {
 
 #[test]
 fn new_nodes_count_against_their_real_address_through_a_relay_that_looks_like_a_server() {
-    let mut rig = rig_with(Settings { quotas: Quotas { new_nodes: 2, ..Quotas::default() }, ..settings() });
+    let mut rig = rig_with(settings().with(|it| it.quotas.new_nodes = 2));
     for (number, relay, agent, is_admitted) in [
         (1, "10.0.0.2:9", "127.0.0.1:1", true),
         (2, "10.0.0.2:9", "127.0.0.1:2", true),
@@ -200,7 +202,7 @@ fn new_nodes_count_against_their_real_address_through_a_relay_that_looks_like_a_
 #[test]
 fn a_trusted_relays_node_sessions_do_not_share_a_limit() {
     for (peer, admitted) in [("10.0.0.2:9", 40), ("10.0.0.8:9", 40), ("10.0.0.9:9", 26)] {
-        let mut rig = rig_with(Settings { rpc_max_conns_per_client: 26, ..trusting(false) });
+        let mut rig = rig_with(trusting(false).with(|it| it.rpc_max_conns_per_client = 26));
         let mut answered = 0;
         for number in 0..40 {
             let from = format!("192.0.2.{number}:1");
@@ -218,7 +220,7 @@ fn a_trusted_relays_node_sessions_do_not_share_a_limit() {
 #[test]
 fn a_relay_admits_many_local_programs_and_limits_other_machines() {
     for (peer, admitted) in [("127.0.0.1:9", 200), ("[::1]:9", 200), ("192.0.2.7:9", 100)] {
-        let mut rig = rig_with(Settings { http_max_conns_per_client: 100, ..relay_settings() });
+        let mut rig = rig_with(relay_settings().with(|it| it.http_max_conns_per_client = 100));
         let is_admitted = |_: &u32| {
             let conn = rig.accept(Listener::Http, peer);
             rig.say(conn, b"GET /v1/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -278,7 +280,7 @@ fn a_relay_never_runs_a_handler_for_a_request_that_it_cannot_forward() {
 #[test]
 fn only_a_nodes_certificate_registers_a_node_through_an_untrusted_relay() {
     for (names, is_allowed) in [(&[CLIENT][..], true), (&[CLI], false), (&[], false)] {
-        let mut rig = Rig::with(Settings { verify_tls_names: true, ..settings() }, State::new(), Default::default());
+        let mut rig = Rig::with(settings().with(|it| it.verify_tls_names = true), State::new(), Default::default());
         let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), &registration(1, "n").to_bytes());
         let (conn, method) = (rig.dial(1), crate::api::method("Node.Register").unwrap());
         let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
@@ -338,7 +340,7 @@ fn vouched(secret: &str, body: &[u8]) -> Vec<u8> {
 fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     let removal = CatalogRemoval { node: "db".to_owned(), ..CatalogRemoval::default() };
     let claim = DeregisterRequest { has_own_token: false, removal, write: write() }.to_bytes();
-    let mut rig = rig_with(Settings { local_networks: vec![Network::parse("192.0.2.7").unwrap()], ..trusting(false) });
+    let mut rig = rig_with(trusting(false).with(|it| it.local_networks = vec![Network::parse("192.0.2.7").unwrap()]));
     let agent = registration(1, "web1");
     assert_eq!(call(&mut rig, "10.0.0.9:1", "Node.Register", &agent.to_bytes()), Ok(()));
     let known = text_at(&agent.to_bytes(), &["Node", "SecretID"]).unwrap().to_owned();

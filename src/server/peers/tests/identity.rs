@@ -30,7 +30,11 @@ impl World {
         let Host { settings, disk, keys, .. } = &self.hosts[from];
         let (name, advertise_rpc) = (format!("s{to}"), address(to));
         let join = join.iter().copied().map(address).collect();
-        let copied = (Settings { name, advertise_rpc, join, ..settings.clone() }, disk.clone(), keys.clone());
+        let copied = (
+            Settings { advertise_rpc, ..settings.clone() }.with(|it| (it.name, it.join) = (name, join)),
+            disk.clone(),
+            keys.clone(),
+        );
         let host = &mut self.hosts[to];
         (host.settings, host.disk, host.keys) = copied;
     }

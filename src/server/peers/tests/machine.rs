@@ -71,14 +71,16 @@ impl Net {
         let host = |n: usize| {
             let settings = Settings {
                 server_id: id_of(n),
-                name: format!("s{n}"),
                 advertise_rpc: address_of(n),
-                bootstrap_expect: expect,
-                join: join.clone(),
                 replica: ReplicaId(100 + n as u64),
                 seed: seed ^ n as u64,
                 ..settings()
-            };
+            }
+            .with(|it| {
+                it.name = format!("s{n}");
+                it.bootstrap_expect = expect;
+                it.join = join.clone();
+            });
             Host { settings, machine: None, due: None, file: ClusterFile::default(), voters: None, lines: Vec::new() }
         };
         Net {

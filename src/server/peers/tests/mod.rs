@@ -150,15 +150,17 @@ impl World {
         let host = |n: usize| Host {
             settings: Settings {
                 server_id: format!("00000000-0000-4000-8000-{n:012}"),
-                name: format!("s{n}"),
                 advertise_rpc: format!("10.0.0.{n}:4647"),
-                bootstrap_expect: founders as u64,
-                join: join.clone(),
                 replica: ReplicaId(100 + n as u64),
                 seed: n as u64,
-                dead_server_after: Duration::from_secs(60),
                 ..settings()
-            },
+            }
+            .with(|it| {
+                it.name = format!("s{n}");
+                it.bootstrap_expect = founders as u64;
+                it.join = join.clone();
+                it.dead_server_after = Duration::from_secs(60);
+            }),
             server: None,
             replica: None,
             state: Arc::new(ArcSwap::from_pointee(State::new())),

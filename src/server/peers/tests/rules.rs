@@ -1,5 +1,6 @@
 //! ACLs that are on at some servers and off at others.
 
+use crate::config::consul::DefaultPolicy;
 use std::time::Duration;
 
 use super::{World, cluster};
@@ -74,8 +75,8 @@ fn server_that_allows_by_default_yields_to_one_that_denies() {
         let mut world = World::new(3, 3);
         for (n, host) in world.hosts.iter_mut().enumerate() {
             host.settings.acl_enabled = true;
-            host.settings.like_consul.is_open = true;
-            host.settings.like_consul.allows_by_default = n < allowing;
+            host.settings.is_open = true;
+            host.settings.default_policy = if n < allowing { DefaultPolicy::Allow } else { DefaultPolicy::Deny };
         }
         world.elect(3, 1 << 40, Duration::from_secs(8));
         for n in 0..3 {

@@ -43,7 +43,7 @@ impl Startup {
 impl Discovery {
     /// Returns the discovery of a relay that starts with these remembered servers.
     pub(in crate::server) fn starting(now: Instant, relay: &Relay, terms: Terms) -> Discovery {
-        let mut discovery = Discovery { terms, ..Discovery::new(&relay.servers) };
+        let mut discovery = Discovery { terms, ..Discovery::new(&relay.keys.servers) };
         discovery.startup.known.clone_from(&relay.known_servers);
         discovery.begin_search(now);
         discovery

@@ -244,10 +244,10 @@ impl Observations {
         let is_linked = peers.is_linked_to_leader(cx);
         if !is_linked && let Some(lacks_secret) = peers.recent_refusal(cx.now) {
             let (why, remedy) = match lacks_secret {
-                true if cx.settings.like_consul.counts_any => {
+                true if cx.settings.counts_any => {
                     (", which lacks the cluster's key", "give all servers the same key in the setting encrypt")
                 }
-                true if cx.settings.like_consul.admit == Admit::File => {
+                true if cx.settings.admit == Admit::File => {
                     (", which lacks the cluster's key", "give all servers the same cluster.secret_file")
                 }
                 true => (

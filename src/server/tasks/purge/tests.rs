@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::time::WallTime;
-use crate::server::io::{Listener, Settings};
+use crate::server::io::Listener;
 use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
 use crate::wire::body::agentless::RegisterRequest;
@@ -37,7 +37,11 @@ fn drain(node: u64) -> Command {
 }
 
 fn with_down_nodes(count: u64, heartbeat_purge_after: Duration) -> Rig {
-    let mut rig = Rig::with(Settings { heartbeat_purge_after, ..settings() }, State::new(), BTreeMap::new());
+    let mut rig = Rig::with(
+        settings().with(|it| it.heartbeat_purge_after = heartbeat_purge_after),
+        State::new(),
+        BTreeMap::new(),
+    );
     for node in 1..=count {
         rig.call("Node.Register", &registration(node, "n"));
         rig.apply_and_notify(status(node, "down"));

@@ -10,6 +10,7 @@ use super::lookups::Catalog;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
+use crate::config::RelayConfig;
 use crate::conn::{Answer, Conn, Event, RpcCall, Security};
 use crate::forward::resumable::beginning;
 use crate::server::Server;
@@ -91,14 +92,14 @@ impl Fakes {
         known_servers: Option<KnownServers>,
     ) -> Fakes {
         let servers = configured.iter().map(ToString::to_string).collect();
-        let relay = Some(Relay {
+        let keys = RelayConfig {
             servers,
-            migrates: true,
+            migrate: true,
             stale_lookups: true,
-            known_servers,
             transfer_timeout: TRANSFER_TIMEOUT,
-            ..Relay::default()
-        });
+            ..RelayConfig::default()
+        };
+        let relay = Some(Relay { known_servers, ..keys.into() });
         let (state, now) = (Arc::new(ArcSwap::from_pointee(State::new())), Instant::ZERO + Duration::from_secs(1));
         let mut fakes = Fakes {
             relay: Server::new(Settings { relay, ..settings() }, state, now, WallTime::from_unix_nanos(START)),

@@ -347,7 +347,7 @@ fn dns_gets_no_result_of_another_token_or_after_a_refusal() {
 #[test]
 fn dns_gets_no_old_result_without_stale_lookups() {
     let mut fakes = Fakes::warm_dns();
-    fakes.relay.settings.relay.as_mut().unwrap().stale_lookups = false;
+    fakes.relay.settings.relay.as_mut().unwrap().keys.stale_lookups = false;
     fakes.catalog.is_leaderless = true;
     assert_eq!(fakes.dig("web"), SERVFAIL);
 }

@@ -43,7 +43,7 @@ fn the_cluster_that_a_reload_has_unlisted_is_not_remembered_for_the_new_list() {
     for (address, writes) in [("10.0.0.9:4647", 0), (SERVERS[1], 1)] {
         let mut fakes = Fakes::starting(false, [Script::Works; 3], &SERVERS[..1], Some(remembered()));
         let server = &mut fakes.relay;
-        server.settings.relay.as_mut().unwrap().servers = vec![address.to_owned()];
+        server.settings.relay.as_mut().unwrap().keys.servers = vec![address.to_owned()];
         server
             .relay
             .as_mut()

@@ -1,7 +1,7 @@
 //! Tests that the leader exempts held locks before fences are forgotten.
 
 use crate::consensus::{Membership, Notice};
-use crate::server::io::{Input, Settings};
+use crate::server::io::Input;
 use crate::server::tests::large_calls::with_settings;
 use crate::server::tests::rig::{settings, write};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
@@ -10,7 +10,7 @@ use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
 
 #[test]
 fn the_exemption_is_proposed_once_half_of_the_fences_are_in_use() {
-    let mut rig = with_settings(Settings { history_versions: 0, ..settings() });
+    let mut rig = with_settings(settings().with(|it| it.history_versions = 0));
     let delete = |nth: u32| VarOp {
         kind: VarOpKind::Delete,
         namespace: "default".into(),

@@ -34,7 +34,7 @@ impl Api {
     /// Starts a server with other settings on a snapshot of this one's state.
     fn restarted(&self, settings: Settings) -> Api {
         let bytes: Vec<u8> = snapshot::write(&self.0.current_state.load()).flatten().collect();
-        let settings = Settings { acl_enabled: true, ..settings };
+        let settings = settings.with(|it| it.acl_enabled = true);
         let mut rig = Rig::with(settings, snapshot::read(&bytes).unwrap(), self.0.keys.clone());
         learn_members(&mut rig);
         Api(rig)
@@ -177,7 +177,7 @@ fn the_first_write_with_a_history_keeps_the_value_that_it_replaces() {
 
 #[test]
 fn versions_are_limited_in_number_and_age_from_their_replacement() {
-    let mut api = Api::with(Settings { history_versions: 3, history_time: HOUR, ..roomy() });
+    let mut api = Api::with(roomy().with(|it| (it.history_versions, it.history_time) = (3, HOUR)));
     let numbers = [1, 2, 3, 4].map(|nth| api.put("busy", json!({ "k": nth.to_string() })));
     assert_eq!(api.column("busy", "Version"), json!([numbers[3], numbers[2], numbers[1]]));
     let old = api.put("quiet", json!({ "k": "old" }));
@@ -192,7 +192,7 @@ fn versions_are_limited_in_number_and_age_from_their_replacement() {
 
 #[test]
 fn a_setting_of_zero_erases_the_history_and_makes_no_more() {
-    for off in [Settings { history_versions: 0, ..roomy() }, Settings { history_time: Duration::ZERO, ..roomy() }] {
+    for off in [roomy().with(|it| it.history_versions = 0), roomy().with(|it| it.history_time = Duration::ZERO)] {
         let mut fresh = Api::with(off.clone());
         fresh.put("a", json!({ "k": "1" }));
         assert_eq!(fresh.0.current_state.load().history_index().0, 0);
@@ -220,7 +220,7 @@ fn a_write_without_a_version_is_not_ascribed_to_the_previous_writer() {
 fn the_oldest_versions_make_room_and_as_much_data_fits_as_without_history() {
     let (memory_bytes, large) = (16 << 20, json!({ "k": "v".repeat(30_000) }));
     let fitting = [10, 0].map(|history_versions| {
-        let mut api = Api::with(Settings { memory_bytes, history_versions, ..roomy() });
+        let mut api = Api::with(Settings { memory_bytes, ..roomy() }.with(|it| it.history_versions = history_versions));
         let numbers: Vec<u64> = (0..100).map(|nth| api.put(&format!("h{}", nth / 10), large.clone())).collect();
         assert!(api.0.current_state.load().history_bytes() <= portions::HISTORY.of(memory_bytes) as u64);
         assert_eq!(api.items("h0", numbers[7]), Err(404));

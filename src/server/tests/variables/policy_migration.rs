@@ -29,7 +29,11 @@ fn store(rig: &mut Rig, name: &str) {
 
 /// Returns a leader with ACLs, which cannot migrate before it has learnt the members.
 fn leader() -> Rig {
-    let mut rig = Rig::with(Settings { acl_enabled: true, audit: false, ..roomy() }, State::new(), Default::default());
+    let mut rig = Rig::with(
+        Settings { audit: false, ..roomy() }.with(|it| it.acl_enabled = true),
+        State::new(),
+        Default::default(),
+    );
     let [accessor_id, secret_id, kind] = ["root", ROOT, "management"].map(str::to_owned);
     let token = Box::new(AclToken { accessor_id, secret_id, kind, ..AclToken::default() });
     rig.apply_and_notify(Command::AclBootstrap { token, reset_index: 0 });

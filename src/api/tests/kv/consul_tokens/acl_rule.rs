@@ -24,7 +24,7 @@ impl World {
 #[test]
 fn the_rule_reads_without_secrets_or_writes_and_only_a_token_has_it() {
     let mut world = world_with_token();
-    world.ctx.server = Arc::new(ServerInfo { consul_allows: true, ..ServerInfo::clone(&world.ctx.server) });
+    Arc::make_mut(&mut world.ctx.server).config.default_policy = crate::config::consul::DefaultPolicy::Allow;
     let [reader, writer] = [(1, "acl = \"read\""), (2, WRITES)].map(|(nth, rules)| world.consul_token_with(nth, rules));
     let policies = world.consul_acls().policies.into_iter().filter(|it| it.rules == WRITES).map(|it| it.id);
     let policies = links(&[&policies.collect::<String>()]);

@@ -12,8 +12,8 @@ const LATE: usize = 3;
 fn star(count: usize, hub: usize, expect: u64, seed: u64) -> Net {
     let mut net = Net::new(count, 0, seed);
     for (n, host) in net.hosts.iter_mut().enumerate() {
-        host.settings.like_consul.counts_any = true;
-        host.settings.like_consul.admit = Admit::All;
+        host.settings.counts_any = true;
+        host.settings.admit = Admit::All;
         host.settings.join = if n == hub { Vec::new() } else { vec![address_of(hub)] };
     }
     net.hosts[hub].settings.bootstrap_expect = expect;
@@ -33,7 +33,7 @@ impl Net {
     fn restart_with(&mut self, n: usize, admit: Admit, key: Option<u8>) {
         self.kill(n);
         let settings = &mut self.hosts[n].settings;
-        settings.like_consul.admit = admit;
+        settings.admit = admit;
         settings.cluster_secrets.given = KeyFile(key.map(|byte| vec![byte; 32]).unwrap_or_default());
         self.start(n);
     }

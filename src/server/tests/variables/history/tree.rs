@@ -72,7 +72,7 @@ fn a_plan_has_what_differs_in_the_tree_and_what_the_caller_may_see() {
 
 #[test]
 fn a_loss_is_known_for_its_directory_and_its_time() {
-    let mut api = Api::with(Settings { history_versions: 3, history_time: HOUR, ..roomy() });
+    let mut api = Api::with(roomy().with(|it| (it.history_versions, it.history_time) = (3, HOUR)));
     let version = ["a/erased", "b/busy", "c/expired"].map(|path| api.put(path, json!({ "k": "0" })))[2];
     api.ask("DELETE /v1/var/a/erased", Value::Null);
     api.ask("DELETE /v1/holdfast/history/a/erased", Value::Null);

@@ -4,29 +4,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::base::network::Network;
-
-use super::zone::DNS_PORT;
+pub(crate) use super::keys::RecursionOptions;
+use super::keys::Table;
+use super::reader::Values;
+use crate::base::service::zone::DNS_PORT;
 
 /// Maximum number of addresses in `dns.recursors`.
 pub(crate) const RECURSORS_MAX: usize = 8;
 /// The values of `dns.recursor_timeout`.
 pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(30);
 
-/// The keys of `[dns]` about names outside the zone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecursionOptions {
-    /// `dns.recursors`
-    pub recursors: Vec<SocketAddr>,
-    /// `dns.forward_for`; `None` if it is not set.
-    pub forward_for: Option<Vec<Network>>,
-    /// `dns.recursor_timeout`
-    pub timeout: Duration,
-}
-
 impl Default for RecursionOptions {
     fn default() -> RecursionOptions {
-        RecursionOptions { recursors: Vec::new(), forward_for: None, timeout: Duration::from_secs(2) }
+        RecursionOptions::read(&Values::default())
     }
 }
 
@@ -72,6 +62,7 @@ pub(crate) fn parse_recursor(text: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::network::Network;
 
     #[test]
     fn by_default_only_loopback_and_private_clients_other_than_gateways_are_served() {

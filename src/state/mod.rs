@@ -126,6 +126,16 @@ impl Applied {
     fn touching(key: WatchKey) -> Applied {
         Applied { touched: [key].into(), ..Applied::default() }
     }
+
+    /// Adds the effects of one step of a command, apart from its result.
+    fn absorb(&mut self, step: Applied) {
+        let Touched { keys, names, vars, everything } = step.touched;
+        self.touched.keys.extend(keys);
+        self.touched.names.extend(names);
+        self.touched.vars.extend(vars);
+        self.touched.everything |= everything;
+        self.events.extend(step.events);
+    }
 }
 
 /// Returns the effects of a refused entry.

@@ -9,7 +9,7 @@ use crate::wire::body::acl::AclToken;
 use crate::wire::class::NOT_ENROLLED;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
 
-use super::{absorb, seconds};
+use super::seconds;
 
 /// Number of enrolments in force from which agents are refused. Twice as many rows, revoked ones included, do the same.
 const ENROLMENTS_MAX: usize = 200_000;
@@ -211,7 +211,7 @@ impl State {
             } else {
                 self.revoke_enrolment(at, &former.id)
             };
-            absorb(&mut applied, ended);
+            applied.absorb(ended);
         }
         self.count_use(at, &new.join_token);
         self.enrolments.put(at.index, Enrolment { enrolled_at: seconds(at), ..new.clone() });
@@ -240,7 +240,7 @@ impl State {
         let mut applied = self.acl.delete_tokens(at, std::slice::from_ref(&row.accessor_id), |_| true);
         self.drop_copies_of_token(&row.accessor_id);
         let written = self.acl.upsert_tokens(at, std::slice::from_ref(token));
-        absorb(&mut applied, written);
+        applied.absorb(written);
         self.count_use(at, join_token);
         let (accessor_id, join_token) = (token.accessor_id.clone(), join_token.to_owned());
         self.enrolments.put(at.index, Enrolment { accessor_id, join_token, ..row });

@@ -8,8 +8,6 @@ use crate::wire::body::acl::AclToken;
 use crate::wire::entry::enrolment::{Departures, EnrolledRole, Enrolment};
 use crate::wire::entry::liveness::Contact;
 
-use super::absorb;
-
 const SECOND_NANOS: i64 = 1_000_000_000;
 
 impl State {
@@ -93,7 +91,7 @@ impl State {
                 EnrolledRole::Server => false,
             };
             if self.enrolment(id).is_some_and(is_due) {
-                absorb(&mut applied, self.revoke_enrolment(at, id));
+                applied.absorb(self.revoke_enrolment(at, id));
             }
         }
         for id in &departures.forget {

@@ -8,7 +8,7 @@ use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRoleLink, AclToken};
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord};
 
-use super::{JoinTokenStatus, absorb, seconds};
+use super::{JoinTokenStatus, seconds};
 
 const NEEDS_GRANTING_TOKEN: &str =
     "run \"holdfast join\" there with a token from \"holdfast join-token --agent --policy\"";
@@ -116,7 +116,7 @@ impl State {
             return applied;
         }
         if let Some(former) = self.machine_profile(&agent.id).cloned() {
-            absorb(&mut applied, self.end_enrolment(at, &former));
+            applied.absorb(self.end_enrolment(at, &former));
         }
         self.enrolments.put(at.index, Enrolment { enrolled_at: seconds(at), ..new.clone() });
         self.enrolments.edit_details(at.index, &agent.id, |details| {

@@ -121,13 +121,6 @@ fn seconds(at: EntryPosition) -> i64 {
     at.date_unix_nanos / 1_000_000_000
 }
 
-/// Adds the effects of one step of a command to those of the whole.
-fn absorb(whole: &mut Applied, step: Applied) {
-    whole.touched.keys.extend(step.touched.keys);
-    whole.touched.names.extend(step.touched.names);
-    whole.events.extend(step.events);
-}
-
 impl Enrolments {
     /// Returns the number of enrolments and join tokens.
     pub(super) fn row_count(&self) -> usize {
@@ -246,7 +239,7 @@ impl State {
         }
         let mut applied = self.end_enrolment(at, &row);
         if row.role == EnrolledRole::Agent && self.node(&row.machine_id).is_some() {
-            absorb(&mut applied, self.nodes.deregister(at, std::slice::from_ref(&row.machine_id)));
+            applied.absorb(self.nodes.deregister(at, std::slice::from_ref(&row.machine_id)));
         }
         applied
     }
@@ -267,7 +260,7 @@ impl State {
         self.drop_copies_of_token(&row.accessor_id);
         applied.touched.keys.push(WatchKey::revocations());
         if let Some(profile) = self.machine_profile(&row.id).cloned() {
-            absorb(&mut applied, self.end_enrolment(at, &profile));
+            applied.absorb(self.end_enrolment(at, &profile));
         }
         applied
     }

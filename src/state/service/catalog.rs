@@ -372,9 +372,7 @@ impl State {
                 return applied;
             }
             // The next step must find the instances of a removed node gone.
-            let applied = next.follow_nodes(at, applied);
-            all.touched.keys.extend(applied.touched.keys);
-            all.events.extend(applied.events);
+            all.absorb(next.follow_nodes(at, applied));
         }
         *self = next;
         all
@@ -409,8 +407,8 @@ impl State {
         }
         let report = checks.map(|checks| NodeReport { checks, conditions: Vec::new() });
         let of_instances = self.update_services(at, &update, Some(&all_details), Some((&all_checks, report.as_ref())));
-        applied.touched.keys.extend(of_instances.touched.keys);
-        applied.events.extend(of_instances.events);
-        Applied { result: of_instances.result, ..applied }
+        applied.result = of_instances.result.clone();
+        applied.absorb(of_instances);
+        applied
     }
 }

@@ -14,7 +14,7 @@ use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::patch::text_at;
 
 use super::answer::arguments;
-use super::auth::access::access;
+use super::auth::access::consul_access;
 use super::operator::archive_stream::ArchiveStream;
 use super::operator::snapshot::{check_served_here, refuse};
 use super::outcome::{Outcome, Reply, ReplyResult, StreamOutcome};
@@ -125,7 +125,7 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     }
 }
 
-/// Whether the token of an export in progress is still valid.
+/// Whether the token of an export in progress is still valid. That of Consul's keys may be `anonymous`.
 pub(super) fn may_go_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
-    arguments::<GenericRequest>(request).is_ok_and(|args| access(&args.query.auth_token, state, ctx).is_ok())
+    arguments::<GenericRequest>(request).is_ok_and(|args| consul_access(&args.query.auth_token, state, ctx).is_ok())
 }

@@ -8,6 +8,7 @@ use crate::server::Server;
 use crate::server::budget::Part;
 use crate::server::calls::accounting;
 use crate::server::calls::audit;
+use crate::server::calls::handlers::own_caller;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{ServerContext, context};
@@ -46,13 +47,16 @@ impl Server {
         work(streams, &mut stream_cx)
     }
 
-    /// Starts serving a stream. A subscription is authorized again, since ACLs may have changed while its handler ran.
+    /// Starts serving a stream. One that lasts is authorized again, since ACLs may have changed while its handler ran.
     pub(super) fn open_stream(&mut self, now: Instant, key: Key, outcome: StreamOutcome, since: u64) {
-        let needs_check = self.settings.acl_enabled && matches!(outcome, StreamOutcome::Events(_));
+        let lasts = !matches!(outcome, StreamOutcome::Refuse(_) | StreamOutcome::Send(_));
         self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
-        if needs_check {
-            let (state, ctx) = (self.current_state.load_full(), self.ctx.clone());
-            self.with_streams(now, |streams, cx| streams.recheck_subscriber(cx, key, &state, &ctx));
+        if lasts && self.settings.acl_enabled {
+            let (state, ctx, caller) = (self.current_state.load_full(), self.ctx.clone(), own_caller());
+            self.with_streams(now, |streams, cx| {
+                streams.recheck_subscriber(cx, key, &state, &ctx);
+                streams.recheck_stream(cx, key, &state, &ctx, &caller);
+            });
         }
     }
 

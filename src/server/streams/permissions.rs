@@ -13,6 +13,13 @@ use crate::wire::class::{PERMISSION_DENIED, with_status};
 use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamKind};
 
+/// Whether a stream still has the permission that it was granted with, if it needed one here.
+fn may_go_on(served: &ServedStream, state: &State, ctx: &Ctx, caller: &Arc<Caller>) -> bool {
+    let Some(body) = &served.granted else { return true };
+    let request = Request { method: served.method.name, body, base: 0, caller, last_run: true };
+    (served.method.may_go_on)(&request, state, ctx)
+}
+
 impl ServedStreams {
     /// Includes an accepted stream in the rechecks while it waits to begin.
     pub(in crate::server) fn watch_permission(&mut self, key: Key) {
@@ -29,13 +36,22 @@ impl ServedStreams {
         ctx: &Ctx,
         caller: &Arc<Caller>,
     ) {
-        let may_go_on = |served: &ServedStream| {
-            let Some(body) = &served.granted else { return true };
-            let request = Request { method: served.method.name, body, base: 0, caller, last_run: true };
-            (served.method.may_go_on)(&request, state, ctx)
-        };
-        let lost = self.by_key.iter().filter(|(_, served)| !may_go_on(served)).map(|(key, _)| key);
+        let lost = self.by_key.iter().filter(|(_, served)| !may_go_on(served, state, ctx, caller)).map(|(key, _)| key);
         for key in lost.collect::<Vec<_>>() {
+            self.deny_stream(cx, key);
+        }
+    }
+
+    /// Like [`ServedStreams::recheck_streams`], for one stream.
+    pub(in crate::server) fn recheck_stream(
+        &mut self,
+        cx: &mut StreamContext<'_>,
+        key: Key,
+        state: &State,
+        ctx: &Ctx,
+        caller: &Arc<Caller>,
+    ) {
+        if self.by_key.get(key).is_some_and(|served| !may_go_on(served, state, ctx, caller)) {
             self.deny_stream(cx, key);
         }
     }

@@ -3,16 +3,19 @@
 mod wakeups;
 
 use super::rig::{Rig, START, node_id, query_options, registration, settings};
-use crate::api::ProvenNode;
+use crate::api::{ProvenNode, Request};
 use crate::base::id::ConnId;
 use crate::base::time::WallTime;
+use crate::server::calls::handlers::own_caller;
+use crate::server::calls::run::run_job;
+use crate::server::io::Input;
 use crate::state::State;
 use crate::wire::body::acl::{AclPolicy, AclToken};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::node_call::{NodeListRequest, NodeListResponse};
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::entry::Command;
-use crate::wire::msgpack::Raw;
+use crate::wire::msgpack::{Msg, Raw};
 
 const SECRET: &str = "5ec0de00-0000-4000-8000-000000000001";
 const ACCESSOR: &str = "acce5500-0000-4000-8000-000000000001";
@@ -62,6 +65,30 @@ fn monitor_ends_when_its_permission_is_revoked() {
         }
         assert!(is_denied(&mut rig, conn) && rig.server.streams.monitor_level.is_none());
     }
+}
+
+#[test]
+fn monitor_ends_if_its_permission_was_revoked_while_its_handler_ran() {
+    let mut rig = rig();
+    rig.held_jobs = Some(Vec::new());
+    let conn = rig.stream("Agent.Monitor", &MonitorRequest { query: query(), ..MonitorRequest::default() });
+    let job = rig.held_jobs.take().unwrap().pop().unwrap();
+    let outcome = run_job(&job, &rig.current_state.load());
+    allow(&mut rig, "");
+    rig.feed(Input::Ran { job: job.id, outcome });
+    assert!(is_denied(&mut rig, conn) && rig.server.streams.monitor_level.is_none());
+}
+
+#[test]
+fn export_of_keys_goes_on_with_any_valid_token() {
+    let (rig, caller) = (rig(), own_caller());
+    let method = crate::api::streaming_method("Holdfast.KVExport").unwrap();
+    let goes_on = |secret: &str| {
+        let body = GenericRequest { query: QueryOptions { auth_token: secret.to_owned(), ..query() } }.to_shared();
+        let request = Request { method: method.name, body: &body, base: 0, caller: &caller, last_run: true };
+        (method.may_go_on)(&request, &rig.current_state.load(), &rig.server.ctx)
+    };
+    assert_eq!([SECRET, "", "anonymous", "unknown"].map(goes_on), [true, true, true, false]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// allowed lists where holdfast may differ from Consul 1.7.3. Every other difference is a fault.
+// allowed lists where holdfast may differ from Consul 1.16.4. Every other difference is a fault.
 // The section "Differences from Consul" of holdfast-from-consul(7) has the same list.
 var allowed = []struct {
 	// where matches a route, a space and a field.
@@ -17,20 +17,18 @@ var allowed = []struct {
 	when   func(difference) bool
 	reason string
 }{
-	{re(`\.(CreateIndex|ModifyIndex|ContentHash)$`), nil,
+	{re(`\.(CreateIndex|ModifyIndex|Hash|ContentHash)$`), nil,
 		"Indexes and hashes are opaque."},
 	{re(`(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
 		"Each program chooses the IDs of its nodes and sessions."},
-	{re(`^agent/.*\.Datacenter$`), func(d difference) bool { return d.isWantAbsent },
-		"An agent's instance has its datacenter, as in later versions of Consul."},
 	{re(`(Meta|\.ServiceTags|^catalog/node-services/.* \.Services)$`), isEmptyForNull,
 		"An empty list or object takes the place of null. Consul has both, by what was registered."},
-	{re(`Meta\.consul-network-segment$`), difference.isOnlyInForm,
-		"There are no network segments."},
+	{re(`Meta\.consul-(network-segment|version)$`), func(d difference) bool { return d.isGotAbsent },
+		"There are no network segments, and no version of Consul."},
 	{re(`^agent/health/.*\.Definition\.\w+$`), difference.isOnlyInForm,
 		"The empty definition of a check has no fields, as in Consul's other routes."},
-	{re(`^txn \.(Index|LastContact|KnownLeader|ConsistencyLevel)$`), nil,
-		"A transaction without operations counts as a write."},
+	{re(`^txn \.(Index|LastContact|KnownLeader|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$|^txn headers\.X-Consul`), nil,
+		"A transaction that only reads answers like one that writes."},
 	{re(`^dns \S+ consul\.service\.consul status$`), func(d difference) bool { return d.got == 0 },
 		"The checks of an agent do not count for the server that has its name."},
 	{re(`^dns `), func(d difference) bool { return d.history.hasOddAddress },
@@ -39,12 +37,12 @@ var allowed = []struct {
 		"The node's address takes the place of an instance's empty one."},
 	{re(`(serfHealth|http-up|tcp-up|tcp-down)]\.Output$`), nil,
 		"Each program words the results of its probes, and Consul's first probe comes late."},
-	{re(`]\.Output$`), func(d difference) bool { return d.checkField("Notes") == notesOfProbe },
+	{re(`\.Output$`), func(d difference) bool { return d.checkField("Notes") == notesOfProbe },
 		"The same holds for the probes of files."},
 	{re(`\.Services\[consul]\.(Port|Meta)`), nil,
 		"A server has its own port, and no versions of Consul's protocols."},
 	{re(` status$`), isCallersMistake,
-		"Consul 1.7.3 answers a caller's mistake with 500, where its documentation now has 400 or 404."},
+		"Consul answers many mistakes of callers with 500, which tells a client to try again."},
 	{re(`^catalog/register status$`),
 		func(d difference) bool {
 			return d.got == 400 && strings.Contains(d.explanation, "Must provide address")
@@ -74,6 +72,15 @@ var re = regexp.MustCompile
 func isAllowed(d difference) bool {
 	for _, row := range allowed {
 		if row.where.MatchString(d.route+" "+d.field) && (row.when == nil || row.when(d)) {
+			return true
+		}
+	}
+	return false
+}
+
+func isNeverCompared(d difference) bool {
+	for _, row := range allowed {
+		if row.when == nil && row.where.MatchString(d.route+" "+d.field) {
 			return true
 		}
 	}
@@ -129,4 +136,52 @@ func hasOtherFamily(d difference) bool {
 		return !strings.HasPrefix(record, "CNAME") && strings.Contains(record, ":") == (asked == "A")
 	}
 	return strings.Contains(want, "CNAME") && d.got == strings.Join(slices.DeleteFunc(strings.Split(want, ", "), isOther), ", ")
+}
+
+// A history holds the facts about a sequence that decide whether a difference is allowed.
+type history struct {
+	// got is the program that is compared with Consul.
+	got *peer
+	// first has the first registration of each instance ID.
+	first map[string]object
+	// renamed and retagged have the IDs of the instances that were registered again with another name or other tags.
+	renamed, retagged map[string]bool
+	// lagging has the IDs of the checks whose output was set after their status had last changed.
+	lagging map[string]bool
+	// hasOddAddress is set once an instance has had an address that DNS cannot serve.
+	hasOddAddress bool
+}
+
+func newHistory(got *peer) *history {
+	return &history{got, map[string]object{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, false}
+}
+
+// note records a call that Consul is about to get.
+func (h *history) note(c call, consul *peer) {
+	service, name := c.body, c.body["Name"]
+	switch c.route {
+	case "catalog/register":
+		service, _ = c.body["Service"].(object)
+		name = service["Service"]
+	case "agent/check/pass", "agent/check/warn", "agent/check/fail", "agent/check/update":
+		status := object{"pass": "passing", "warn": "warning", "fail": "critical", "update": c.body["Status"]}
+		checks, _ := consul.request("GET", "agent/checks", "").body.(object)
+		if check, ok := checks[c.argument].(object); ok && c.body["Status"] != "unwell" {
+			h.lagging[c.argument] = check["Status"] == status[strings.TrimPrefix(c.route, "agent/check/")]
+		}
+		return
+	case "agent/service/register":
+	default:
+		return
+	}
+	h.hasOddAddress = h.hasOddAddress || slices.Contains(oddAddresses, fmt.Sprint(service["Address"]))
+	id, ok := service["ID"].(string)
+	if !ok {
+		id, _ = name.(string)
+	}
+	if h.first[id] == nil {
+		h.first[id] = object{"Name": name, "Tags": toJSON(service["Tags"])}
+	}
+	h.renamed[id] = h.renamed[id] || h.first[id]["Name"] != name
+	h.retagged[id] = h.retagged[id] || h.first[id]["Tags"] != toJSON(service["Tags"])
 }

@@ -1,15 +1,15 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -17,33 +17,50 @@ import (
 )
 
 const (
-	// clientModule is Consul's Go client, in the version that came with Consul 1.7.
+	// clientModule is Consul's Go client, in the version that came with the Consul of peerVersion.
 	clientModule  = "github.com/hashicorp/consul/api"
-	clientVersion = "v1.4.0"
+	clientVersion = "v1.25.1"
+	peerVersion   = "1.16.4"
+	serverOfTests = "vendor/github.com/hashicorp/consul/sdk/testutil/server.go"
+	// failingPath lists the tests that need what holdfast lacks.
+	failingPath = "cases/failing-clients"
 	// clientTestLimit is the time for one of its tests.
 	clientTestLimit = 2 * time.Minute
 )
 
-// clients runs tests of Consul's Go client against holdfast. A file has their names, one on each line.
+// edits change how the tests wait for their server.
+var edits = []struct{ file, old, new string }{
+	// Every test would first wait for the certificate authority of the service mesh.
+	{"api_test.go", "server.WaitForActiveCARoot(t)", ""},
+	// A start would always take two seconds, and fail after that on a busy machine.
+	{serverOfTests, "retry.TwoSeconds()", "&retry.Timer{Timeout: time.Minute, Wait: 25 * time.Millisecond}"},
+	{serverOfTests, "failed = false", "return nil"},
+}
+
+var testName = re(`(?m)^Test\w+`)
+
+// clients runs the tests of Consul's Go client against holdfast.
 func clients(arguments []string) error {
 	flags := flag.NewFlagSet("clients", flag.ExitOnError)
 	verbose := flags.Bool("v", false, "print the output of each test that fails")
 	parallel := flags.Int("parallel", 6, "tests at a time")
-	allowed := flags.Int("allow", 0, "tests that may fail")
+	only := flags.String("only", "", "run only the tests that match")
+	runsAll := flags.Bool("all", false, "also run the tests in "+failingPath)
 	_ = flags.Parse(arguments)
-	if flags.NArg() != 1 || *parallel < 1 {
-		return errors.New(usage)
-	}
-	list, err := os.ReadFile(flags.Arg(0))
-	if err != nil {
-		return err
-	}
-	names := regexp.MustCompile(`(?m)^Test\w+`).FindAllString(string(list), -1)
-	if len(names) == 0 {
-		return fmt.Errorf("%s names no test", flags.Arg(0))
+	failing, err := os.ReadFile(failingPath)
+	if err != nil || flags.NArg() > 0 || *parallel < 1 {
+		return errors.Join(err, errors.New(usage))
 	}
 	if !isIsolated() {
 		return prepareClients()
+	}
+	list, err := exec.Command("client-tests", "-test.list", cmp.Or(*only, ".")).Output()
+	names := testName.FindAllString(string(list), -1)
+	if !*runsAll {
+		names = without(names, testName.FindAllString(string(failing), -1))
+	}
+	if len(names) == 0 {
+		return errors.Join(err, errors.New("there is no test to run"))
 	}
 
 	outputs := make([]string, len(names))
@@ -69,8 +86,8 @@ func clients(arguments []string) error {
 		}
 	}
 	fmt.Printf("%d passed, %d failed\n", len(names)-failed, failed)
-	if failed > *allowed {
-		return fmt.Errorf("more than %d tests failed", *allowed)
+	if failed > 0 {
+		return errors.New("not all tests have passed")
 	}
 	return nil
 }
@@ -89,16 +106,8 @@ func prepareClients() error {
 		return err
 	}
 	defer os.RemoveAll(scratch)
-	for _, step := range [][]string{
-		{"mod", "init", "clients"},
-		{"mod", "edit", "-require", clientModule + "@" + clientVersion},
-		{"test", "-mod=mod", "-vet=off", "-c", "-o", "client-tests", clientModule},
-	} {
-		command := exec.Command("go", step...)
-		command.Dir = scratch
-		if output, err := command.CombinedOutput(); err != nil {
-			return fmt.Errorf("go %s: %w\n%s", strings.Join(step, " "), err, output)
-		}
+	if err := compileClientTests(filepath.Join(scratch, "api")); err != nil {
+		return err
 	}
 	if err := os.Symlink(self, filepath.Join(scratch, "consul")); err != nil {
 		return err
@@ -106,12 +115,49 @@ func prepareClients() error {
 	return isolate(scratch, "PATH="+scratch+":"+os.Getenv("PATH"))
 }
 
-// runClientTest returns the output of a test. Each has a process of its own, since some fail with a panic.
+// compileClientTests builds the tests from a copy in a folder, as the program client-tests beside that folder.
+func compileClientTests(folder string) error {
+	run := func(in string, arguments ...string) (string, error) {
+		command := exec.Command("go", arguments...)
+		command.Dir, command.Stderr = in, os.Stderr
+		output, err := command.Output()
+		if err != nil {
+			err = fmt.Errorf("go %s: %w", strings.Join(arguments, " "), err)
+		}
+		return string(output), err
+	}
+	module, err := run(filepath.Dir(folder), "mod", "download", "-json", clientModule+"@"+clientVersion)
+	if err != nil {
+		return err
+	}
+	if err := os.CopyFS(folder, os.DirFS(fmt.Sprint(pointed(decode(module), "/Dir")))); err != nil {
+		return err
+	}
+	if _, err := run(folder, "mod", "vendor"); err != nil {
+		return err
+	}
+	for _, edit := range edits {
+		path := filepath.Join(folder, edit.file)
+		text, err := os.ReadFile(path)
+		if err != nil || !bytes.Contains(text, []byte(edit.old)) {
+			return errors.Join(err, fmt.Errorf("%s lacks %q", edit.file, edit.old))
+		}
+		if err := os.WriteFile(path, bytes.ReplaceAll(text, []byte(edit.old), []byte(edit.new)), 0o600); err != nil {
+			return err
+		}
+	}
+	_, err = run(folder, "test", "-trimpath", "-vet=off", "-c", "-o", "../client-tests")
+	return err
+}
+
+// runClientTest returns the output of a test. Each has a process and a network of its own, since some fail with a
+// panic, and all choose their ports in the same way.
 func runClientTest(name string) string {
 	limit, cancel := context.WithTimeout(context.Background(), clientTestLimit)
 	defer cancel()
-	command := exec.CommandContext(limit, "client-tests", "-test.v", "-test.run", "^"+name+"$")
-	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	command := exec.CommandContext(limit, "sh", "-c", withLoopback, "sh", "client-tests", "-test.v", "-test.run", "^"+name+"$")
+	command.Dir = filepath.Join(os.TempDir(), "api")
+	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Cloneflags: syscall.CLONE_NEWNET}
 	command.WaitDelay = time.Second
 	output, err := command.CombinedOutput()
 	if command.Process != nil {
@@ -124,27 +170,17 @@ func runClientTest(name string) string {
 	return string(output)
 }
 
-// standIn takes the place of `consul agent -config-file FILE`, and becomes a server with an agent.
+// standIn takes the place of `consul agent`.
 func standIn(arguments []string) error {
-	flags := flag.NewFlagSet("agent", flag.ExitOnError)
-	file := flags.String("config-file", "", "Consul's configuration, as JSON")
-	_ = flags.Parse(arguments)
-	text, err := os.ReadFile(*file)
-	if err != nil {
-		return err
-	}
-	var config struct {
-		Name  string            `json:"node_name"`
-		Meta  map[string]string `json:"node_meta"`
-		Ports struct{ HTTP, DNS int }
-	}
-	if err := json.Unmarshal(text, &config); err != nil {
-		return err
-	}
 	path, err := program("HOLDFASTD")
 	if err != nil {
 		return err
 	}
-	options := holdfastArguments(config.Name, config.Ports.HTTP, config.Ports.DNS, config.Meta)
-	return syscall.Exec(path, append([]string{path}, options...), os.Environ())
+	return syscall.Exec(path, append([]string{path, "agent"}, arguments...), os.Environ())
+}
+
+// standInVersion takes the place of `consul version -format=json`, by which the tests choose their settings.
+func standInVersion([]string) error {
+	_, err := fmt.Println(toJSON(object{"Version": peerVersion}))
+	return err
 }

@@ -15,7 +15,7 @@ import (
 // Of a step's result, these parts are compared.
 const (
 	everything = iota
-	// withoutErrors leaves out standard error, if it quotes a server or has changed since Consul 1.7.3.
+	// withoutErrors leaves out standard error, which quotes a server or a library.
 	withoutErrors
 	onlyStatus
 )
@@ -26,7 +26,7 @@ type step struct {
 	line     string
 }
 
-// Consul 1.7.3 has no JSON format, so the steps take IDs from the first line of an output.
+// helpers has the shell functions of the steps. id takes the first ID from an output.
 const helpers = `id() { sed -n 's/^\(Accessor\)\?ID: *//p' "$1" | head -n 1; }
 http() { curl -sS -X PUT -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" "$CONSUL_HTTP_ADDR/v1/$1"; }
 index() { $consul kv get -detailed "$1" | sed -n 's/^ModifyIndex *//p'; }
@@ -152,22 +152,64 @@ var steps = []step{
 	{everything, `$consul acl set-agent-token default "$(cat secret)"`},
 	{everything, `CONSUL_HTTP_TOKEN= $consul kv put app/a four`},
 	{withoutErrors, `$consul acl set-agent-token absent x`},
-	{everything, `$consul acl token delete -id="$(id token)"`},
+	{everything, `$consul acl set-agent-token config_file_service_registration "$(cat secret)"`},
+	{everything, `$consul acl token read -accessor-id="$(id token)" -format=json | grep -v 'Time"\|Index"\|"Hash"'`},
+	{everything, `$consul acl token update -accessor-id="$(id token)" -append-policy-name=read -append-node-identity=n:dc1`},
+	{everything, `$consul acl token delete -accessor-id="$(id token)"`},
+	{withoutErrors, `$consul acl token delete -accessor-id=30000000-0000-4000-8000-000000000009`},
 	{withoutErrors, `$consul acl token read -id="$(id token)"`},
 	{everything, `$consul acl role delete -name=team`},
 	{everything, `$consul acl policy delete -name=read`},
 	{withoutErrors, `$consul acl policy delete`},
+
+	{everything, `$consul acl auth-method create -name=ci -type=jwt -description=Jobs -max-token-ttl=1h -config="$config"`},
+	{withoutErrors, `$consul acl auth-method create -name=bare`},
+	{everything, `$consul acl auth-method update -name=ci -display-name=CI`},
+	{everything, `$consul acl auth-method read -name=ci`},
+	{withoutErrors, `$consul acl auth-method read -name=absent`},
+	{everything, `$consul acl auth-method list`},
+	{everything, `$consul acl binding-rule create -method=ci -bind-type=service -bind-name='${value.sub}' | tee rule`},
+	{everything, `$consul acl binding-rule update -id="$(id rule)" -selector='value.sub == web' -description=Web`},
+	{everything, `$consul acl binding-rule read -id="$(id rule)"`},
+	{everything, `$consul acl binding-rule list -method=ci`},
+	{everything, `echo "$jwt" >jwt; $consul login -method=ci -bearer-token-file=jwt -token-sink-file=sink -meta=job=7; stat -c %a sink`},
+	{withoutErrors, `$consul login -method=absent -bearer-token-file=jwt -token-sink-file=other`},
+	{everything, `CONSUL_HTTP_TOKEN= $consul logout -token-file=sink`},
+	{withoutErrors, `CONSUL_HTTP_TOKEN= $consul logout -token-file=sink`},
+	{everything, `$consul acl binding-rule delete -id="$(id rule)"`},
+	{everything, `$consul acl auth-method delete -name=ci`},
+
+	{everything, `$consul services register -name=web -id=web1 -port=80 -address=127.0.1.1 -tag=b -tag=a -meta=k=v`},
+	{everything, `echo 'service { name = "db" check { ttl = "1h" } }' >db.hcl; $consul services register db.hcl`},
+	{withoutErrors, `$consul services register`},
+	{everything, `$consul catalog datacenters`},
+	{everything, `$consul catalog services -tags`},
+	{everything, `$consul catalog services -node=alpha`},
+	{everything, `$consul catalog nodes -service=web | awk '{ print $1, $3, $4 }'`},
+	{everything, `$consul catalog nodes -node-meta=rack=absent`},
+	{everything, `$consul maint -enable -service=web1 -reason=Upgrade`},
+	{everything, `$consul maint -enable`},
+	{everything, `$consul maint | sort`},
+	{everything, `$consul maint -disable`},
+	{withoutErrors, `$consul maint -disable -service=absent`},
+	{everything, `$consul maint -enable -disable`},
+	{withoutErrors, `$consul services deregister -id=web`},
+	{everything, `$consul services deregister -id=web1`},
+	{everything, `$consul services deregister db.hcl`},
+	{everything, `$consul operator raft list-peers | awk '{ print $1, $4, $5, $6 }'`},
+
 	{everything, `$consul leave`},
 }
 
-// masks replace what each program chooses, and what has changed since Consul 1.7.3.
+const loginConfig = `{"BoundAudiences":["ci"],"JWTSupportedAlgs":["ES256"],"ClaimMappings":{"sub":"sub"},"JWTValidationPubKeys":["` + loginKey + `"]}`
+
+// masks replace what each program chooses.
 var masks = []struct {
 	pattern *regexp.Regexp
 	with    string
 }{
-	{re(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`), "UUID"},
+	{uuid, "UUID"},
 	{re(`(?m)(Index:? +)[1-9]\d+$|((?:Create|Modify) ?Index:? +)\d+$|(Hash: +)[0-9a-f]+$`), "$1$2$3?"},
-	{re(`(?m)^Name: {13}\n`), ""},
 	// Go writes this character of JSON as an escape.
 	{re(`\\u0026`), "&"},
 	{re(`(?m)(Time: +)\d{4}-\d\d-\d\d [\d:.]+ \+0000 UTC$`), "$1?"},
@@ -214,6 +256,7 @@ func (s step) run(agent *peer, command string) string {
 	shell.Dir = agent.folder
 	shell.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "TZ=UTC", "consul=" + command, "CONSUL_HTTP_TOKEN=" + managementToken,
+		"jwt=" + loginJWT, "config=" + loginConfig,
 		fmt.Sprintf("CONSUL_HTTP_ADDR=http://127.0.0.1:%d", agent.port),
 	}
 	var out, messages bytes.Buffer

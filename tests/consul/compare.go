@@ -46,6 +46,8 @@ func compare(arguments []string) error {
 	patience := flags.Duration("patience", 3*time.Second, "how long reads may take to agree")
 	isTwin := flags.Bool("twin", false, "compare with a second Consul, which must show no difference")
 	hasFiles := flags.Bool("files", false, "compare files of definitions instead of sequences of calls")
+	hasRoutes := flags.Bool("routes", false, "compare the cases of each route instead of sequences of calls")
+	recording := flags.String("record", "", "with -routes, write Consul's answers to this file")
 	_ = flags.Parse(arguments)
 	routes, err := regexp.Compile(*only)
 	if err != nil || flags.NArg() > 0 {
@@ -66,13 +68,22 @@ func compare(arguments []string) error {
 	}
 	go func() { _ = http.Serve(target, http.HandlerFunc(answerProbe)) }()
 	p := pair{peer{isConsul: true, port: 7100}, peer{isConsul: *isTwin, port: 7200}, routes, *patience}
-	if err := errors.Join(p.want.start(), p.got.start()); err != nil {
+	if *hasRoutes {
+		return p.searchRoutes(*recording)
+	}
+	if err := p.start(""); err != nil {
 		return err
 	}
 	if *hasFiles {
 		return p.searchFiles(*first, *count, *lists)
 	}
 	return p.search(*first, *count, *lists)
+}
+
+// start runs both programs anew, with ACLs if they have a default policy.
+func (p *pair) start(defaultPolicy string) error {
+	p.want.defaultPolicy, p.got.defaultPolicy = defaultPolicy, defaultPolicy
+	return errors.Join(p.want.start(), p.got.start())
 }
 
 func (p *pair) search(first, count uint64, lists bool) error {

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,6 +28,8 @@ type difference struct {
 	// check is the check that has the value or is the value, if any.
 	check   object
 	history *history
+	// blank puts anything in the place of the value in Consul's answer. It is nil unless that answer is recorded.
+	blank func()
 }
 
 func (d difference) checkField(name string) string {
@@ -39,6 +44,8 @@ func (d difference) kind() string {
 	family, _, _ := strings.Cut(strings.Replace(d.route, " ", "/", 1), "/")
 	field := identityInField.ReplaceAllString(d.field, "[]")
 	switch {
+	case d.field == "error":
+		return fmt.Sprintf("%s: the error lacks %q", d.route, d.want)
 	case d.field == "status":
 		route, _, _ := strings.Cut(d.route, "?")
 		return fmt.Sprintf("%s: status %v, not %v", route, d.got, d.want)
@@ -75,7 +82,7 @@ func isEmpty(value any) bool {
 	case []any:
 		return len(value) == 0
 	}
-	return value == nil || value == "" || value == "0s" || value == false || value == 0.0
+	return value == nil || value == "" || value == "0s" || value == false || value == json.Number("0")
 }
 
 // identity tells an entry of a list from the others: by its node, and its service or check.
@@ -94,7 +101,7 @@ func identity(entry any) string {
 		own = fields["ServiceID"]
 	}
 	if fields["Node"] == nil {
-		own = fields["ID"]
+		own = cmp.Or(fields["AccessorID"], fields["ID"], fields["Name"], fields["ServiceName"], fields["NodeName"])
 	}
 	var parts []string
 	for _, part := range []any{fields["Node"], node["Node"], service["ID"], own} {
@@ -123,11 +130,78 @@ func entries(value any) object {
 	return byIdentity
 }
 
-// differences compares two answers, and leaves out what is allowed. The text of an error is not compared.
+// inOrder is like entries, but tells the entries of a list apart by their places.
+func inOrder(value any) object {
+	list, ok := value.([]any)
+	if !ok {
+		return entries(value)
+	}
+	byPlace := object{}
+	for nth, entry := range list {
+		byPlace[fmt.Sprint(nth)] = entry
+	}
+	return byPlace
+}
+
+// isExcused reports whether a difference is allowed, and then blanks its value for a recording.
+func (d difference) isExcused() bool {
+	if !isAllowed(d) {
+		return false
+	}
+	if d.blank != nil {
+		d.blank()
+	}
+	return true
+}
+
+// matchedWords has the parts of errors that clients look for.
+var matchedWords = []string{
+	"ACL not found", "Permission denied", "ACL support disabled", "ACL bootstrap no longer allowed", "already exists",
+	"No path to datacenter", "invalid session", "Invalid Session TTL", "Session id", "is too large", "too large",
+	"Unknown check", "Unknown service", "unknown service", "does not have associated TTL",
+}
+
+// wordsOf returns the words that clients look for in the text of an error, if it has any.
+func wordsOf(text string) string {
+	for _, words := range matchedWords {
+		if strings.Contains(text, words) {
+			return words
+		}
+	}
+	return ""
+}
+
+// errorText returns the text of an answer that is an error.
+func (a answer) errorText() (text string, isError bool) {
+	text, isText := a.body.(string)
+	return text, isText && a.status != http.StatusOK
+}
+
+// mask puts anything in the place of each value of Consul's answer that may differ, and returns the allowed statuses.
+func (h *history) mask(route, request string, want *answer, got answer) []int {
+	statuses := []int{want.status}
+	if got.status != want.status && h.differences(route, request, *want, got) == nil {
+		want.body, want.headers = anything, object{}
+		return append(statuses, got.status)
+	}
+	if text, isError := want.errorText(); isError {
+		want.body = when(text != "", anything+wordsOf(text))
+		return statuses
+	}
+	// Against itself, the answer shows the values that are never compared, even if the other program refuses the call.
+	for _, other := range []any{got.body, want.body} {
+		at := difference{history: h, route: route, request: request, want: want.body, got: other}
+		at.blank = func() { want.body = anything }
+		at.descend()
+	}
+	return statuses
+}
+
+// differences compares two answers, and leaves out what is allowed.
 func (h *history) differences(route, request string, want, got answer) []difference {
 	at := difference{history: h, route: route, request: request, want: want.body, got: got.body}
-	wantText, isWantText := want.body.(string)
-	gotText, isGotText := got.body.(string)
+	wantText, isWantText := want.errorText()
+	gotText, isGotText := got.errorText()
 	if want.status != got.status || want.status == -1 {
 		at.field, at.want, at.got = "status", want.status, got.status
 		if wantText+gotText != "" {
@@ -138,10 +212,18 @@ func (h *history) differences(route, request string, want, got answer) []differe
 		}
 		return []difference{at}
 	}
-	if isWantText && isGotText {
-		return nil
+	headers := at
+	headers.field, headers.want, headers.got = "headers", want.headers, got.headers
+	// A further header does no harm.
+	found := slices.DeleteFunc(headers.descend(), func(d difference) bool { return d.isWantAbsent })
+	if !isWantText || !isGotText {
+		return append(found, at.descend()...)
 	}
-	return at.descend()
+	at.field, at.want = "error", wordsOf(wantText)
+	if !strings.Contains(gotText, wordsOf(wantText)) && !isAllowed(at) {
+		found = append(found, at)
+	}
+	return found
 }
 
 // keyedByID matches a route and field whose object has IDs for keys.
@@ -156,16 +238,22 @@ func (d difference) descend() (found []difference) {
 			d.check = fields
 		}
 	}
+	if strings.HasPrefix(d.route, "kv") || d.route == "txn" {
+		want, got = inOrder(d.want), inOrder(d.got)
+	}
 	switch {
 	case want == nil && got == nil && d.want == d.got && d.isWantAbsent == d.isGotAbsent:
+		if d.blank != nil && isNeverCompared(d) {
+			d.blank()
+		}
 		return nil
-	case (want == nil || got == nil) && isAllowed(d):
+	case (want == nil || got == nil) && d.isExcused():
 		return nil
 	case want == nil || got == nil || isWantList != isGotList:
 		return []difference{d}
 	case strings.HasSuffix(d.field, "Tags") && isWantList:
 		// The tags of an instance keep their order.
-		if toJSON(d.want) == toJSON(d.got) || isAllowed(d) {
+		if toJSON(d.want) == toJSON(d.got) || d.isExcused() {
 			return nil
 		}
 		return []difference{d}
@@ -186,6 +274,9 @@ func (d difference) descend() (found []difference) {
 		inner.isWantAbsent, inner.isGotAbsent = !hasWant, !hasGot
 		if hasIDs {
 			inner.field = d.field + "[" + key + "]"
+		}
+		if d.blank != nil && !isWantList {
+			inner.blank = func() { want[key] = anything }
 		}
 		found = append(found, inner.descend()...)
 	}

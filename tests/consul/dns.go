@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-var recordTypes = map[string]uint16{"A": 1, "CNAME": 5, "AAAA": 28, "SRV": 33}
+var recordTypes = map[string]uint16{"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28, "SRV": 33, "ANY": 255}
 
 var errMalformed = errors.New("malformed DNS answer")
 
@@ -140,5 +140,5 @@ func (m *message) answer(server string) (answer, error) {
 		lines = append(lines, strings.TrimSpace(r.data+" "+r.target))
 	}
 	slices.Sort(lines)
-	return answer{code, object{"Records": strings.Join(slices.Compact(lines), ", ")}}, m.err
+	return answer{status: code, headers: object{}, body: object{"Records": strings.Join(slices.Compact(lines), ", ")}}, m.err
 }

@@ -12,17 +12,22 @@ import (
 	"syscall"
 )
 
-const usage = `usage: go run -C tests/consul . clients [-v] [-parallel N] [-allow N] FILE
+const usage = `usage: go run -C tests/consul . clients [-v] [-parallel N] [-only REGEXP] [-all]
        go run -C tests/consul . compare [-files] [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]
+       go run -C tests/consul . compare -routes [-record FILE] [-only REGEXP] [-patience TIME] [-twin]
        go run -C tests/consul . commands
        go run -C tests/consul . rights [-n N] [-seed N] [-twin]`
 
 // isolatedVariable is set for the processes that are in the network namespace.
 const isolatedVariable = "HOLDFAST_ISOLATED"
 
+// withLoopback is a script that turns on the loopback of a new namespace, and then runs its arguments.
+const withLoopback = `PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec "$@"`
+
 func main() {
 	all := map[string]func([]string) error{
 		"clients": clients, "commands": commands, "compare": compare, "rights": rights, "agent": standIn,
+		"version": standInVersion,
 	}
 	if len(os.Args) < 2 || all[os.Args[1]] == nil {
 		fmt.Fprintln(os.Stderr, usage)
@@ -45,8 +50,7 @@ func isolate(scratch string, variables ...string) error {
 	if err != nil {
 		return err
 	}
-	script := `PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec "$@"`
-	command := exec.Command("sh", append([]string{"-c", script, "sh", self}, os.Args[1:]...)...)
+	command := exec.Command("sh", append([]string{"-c", withLoopback, "sh", self}, os.Args[1:]...)...)
 	command.Env = append(append(os.Environ(), isolatedVariable+"=1", "TMPDIR="+scratch), variables...)
 	command.Stdout, command.Stderr = os.Stdout, os.Stderr
 	command.SysProcAttr = &syscall.SysProcAttr{
@@ -70,14 +74,10 @@ func program(variable string) (string, error) {
 }
 
 // holdfastArguments returns the arguments for a server and an agent that share a name. The ports are the agent's.
-func holdfastArguments(name string, httpPort, dnsPort int, meta map[string]string) []string {
-	arguments := []string{
+func holdfastArguments(name string, httpPort, dnsPort int) []string {
+	return []string{
 		"--dev", "--agent", "--name", name, "--rpc", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "warn",
 		"--set", fmt.Sprintf("listen.consul=127.0.0.1:%d", httpPort),
 		"--set", fmt.Sprintf("listen.dns=127.0.0.1:%d", dnsPort),
 	}
-	for key, value := range meta {
-		arguments = append(arguments, "--set", fmt.Sprintf("node.meta.%s=%s", key, value))
-	}
-	return arguments
 }

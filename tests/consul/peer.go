@@ -1,9 +1,7 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -19,7 +17,7 @@ const (
 	cleanLimit   = 10 * time.Second
 )
 
-var client = http.Client{Timeout: requestLimit}
+const tokenHeader = "X-Consul-Token"
 
 // A peer is one of the two programs that are compared.
 type peer struct {
@@ -30,17 +28,14 @@ type peer struct {
 	folder  string
 	// defaultPolicy turns ACLs on, if it is set.
 	defaultPolicy string
-}
-
-// An answer has an HTTP status or a DNS response code. Its body is decoded if it is JSON.
-type answer struct {
-	status int
-	body   any
+	// variables has the values that answers have set, such as the ID of a session.
+	variables map[string]string
 }
 
 // start runs the program with no data, in the place of the one before, and waits until its node is in the catalog.
 func (p *peer) start() (err error) {
 	p.stop()
+	p.variables = map[string]string{}
 	if p.folder, err = os.MkdirTemp("", "peer"); err != nil {
 		return err
 	}
@@ -48,7 +43,7 @@ func (p *peer) start() (err error) {
 	if err := os.Mkdir(files, 0o700); err != nil {
 		return err
 	}
-	variable, arguments := "HOLDFASTD", holdfastArguments(agentNode, p.port, p.port+1, nil)
+	variable, arguments := "HOLDFASTD", holdfastArguments(agentNode, p.port, p.port+1)
 	arguments = append(arguments, "--set", "node.services_dir="+files, "--set", "node.allow_commands=true")
 	if p.isConsul {
 		variable = "CONSUL"
@@ -89,12 +84,14 @@ func (p *peer) consulConfig() object {
 		// By default, a new output reaches the catalog only after minutes.
 		"check_update_interval":      "0s",
 		"enable_local_script_checks": true,
+		"telemetry":                  object{"prometheus_retention_time": "1m"},
 		"ports": object{
 			"http": p.port, "dns": p.port + 1, "server": p.port + 2, "serf_lan": p.port + 3, "serf_wan": -1, "grpc": -1,
+			"grpc_tls": -1,
 		},
 	}
 	if p.defaultPolicy != "" {
-		tokens := object{"master": managementToken, "agent": managementToken}
+		tokens := object{"initial_management": managementToken, "agent": managementToken}
 		config["acl"] = object{"enabled": true, "default_policy": p.defaultPolicy, "tokens": tokens}
 	}
 	return config
@@ -117,35 +114,11 @@ func (p *peer) log() string {
 
 // request has every permission.
 func (p *peer) request(method, path, body string) answer {
-	if p.defaultPolicy == "" {
-		return p.requestAs("", method, path, body)
-	}
-	return p.requestAs(managementToken, method, path, body)
+	return p.do(request{method: method, path: path, body: body})
 }
 
-// requestAs returns the status -1 if there is no answer, so that a crash or a hang is a difference like any other.
 func (p *peer) requestAs(token, method, path, body string) answer {
-	request, err := http.NewRequest(method, fmt.Sprintf("http://127.0.0.1:%d/v1/%s", p.port, path), strings.NewReader(body))
-	if err != nil {
-		panic(err)
-	}
-	if token != "" {
-		request.Header.Set("X-Consul-Token", token)
-	}
-	response, err := client.Do(request)
-	if err != nil {
-		return answer{-1, err.Error()}
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return answer{-1, err.Error()}
-	}
-	got := answer{status: response.StatusCode}
-	if json.Unmarshal(text, &got.body) != nil {
-		got.body = strings.TrimSpace(string(text))
-	}
-	return got
+	return p.do(request{method: method, path: path, body: body, headers: map[string]string{tokenHeader: token}})
 }
 
 func (p *peer) send(c call) answer {
@@ -156,11 +129,7 @@ func (p *peer) read(r read) answer {
 	if r.recordType == "" {
 		return p.request("GET", r.path, "")
 	}
-	got, err := lookUp(fmt.Sprintf("127.0.0.1:%d", p.port+1), r.recordType, r.path)
-	if err != nil {
-		return answer{-1, err.Error()}
-	}
-	return got
+	return p.request("DNS", r.recordType+"/"+r.path, "")
 }
 
 func (p *peer) text(path string) string { return toJSON(p.request("GET", path, "").body) }

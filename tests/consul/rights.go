@@ -85,8 +85,6 @@ func (s *side) begin(defaultPolicy string) error {
 	if err := s.start(); err != nil {
 		return err
 	}
-	// Consul takes tokens only once it has left its legacy mode.
-	await(startLimit, func() bool { return s.request("PUT", "acl/token", "{}").status == http.StatusOK })
 	for _, part := range append(slices.Clone(nodeNames), "keys", "sessions") {
 		s.restore(part)
 	}

@@ -60,18 +60,14 @@ go_peers() {
     count "$(grep -cE '^\s*--- PASS' "$log")" "$failed"
 }
 
-# The seeds are fixed, and the three comparisons take about a minute together.
-beside_consul() {
-    local line lacking=''
+# Runs the tests of Consul's own Go client, with holdfastd in the place of Consul.
+consul_client() {
+    local lacking=''
     install_go
-    unshare --user --map-root-user --net true 2>/dev/null && has ip && has curl || lacking='user namespaces, ip or curl'
+    unshare --user --map-root-user --net true 2>/dev/null && has ip || lacking='user namespaces or ip'
     has_go || lacking="Go $go_version"
-    [ -x "$own_consul/bin/consul" ] || lacking="Consul 1.7.3, which micromamba installs from conda-forge"
-    for line in 'compare -n 200' 'rights -n 20' commands; do
-        # shellcheck disable=SC2086
-        if [ -n "$lacking" ]; then skip "missing: $lacking: \"tests/consul $line\" WAS NOT RUN"
-        else CONSUL=$own_consul/bin/consul check quietly "$part_limit" go run -C tests/consul . $line; fi
-    done
+    if [ -n "$lacking" ]; then skip "missing: $lacking: THE TESTS OF CONSUL'S GO CLIENT WERE NOT RUN"
+    else check quietly "$part_limit" go run -C tests/consul . clients -v; fi
 }
 
 python_client() {

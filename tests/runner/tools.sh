@@ -53,16 +53,8 @@ install_patroni() {
         cp tests/patroni/requirements.txt "$patroni/installed"
 }
 
-own_consul=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/consul-1.7.3
-install_consul() {
-    if [ -x "$own_consul/bin/consul" ] || ! has micromamba; then return; fi
-    timeout -k 10 "$part_limit" micromamba create -q -y -p "$own_consul" -c conda-forge consul=1.7.3 >/dev/null ||
-        printf 'missing: the package consul of conda-forge\n'
-}
-
 prepare_tools() {
     ! wants go consul || install_go
-    ! wants consul || install_consul
     if wants python && ! "$venv/bin/python" -c 'import nomad' 2>/dev/null; then
         python3 -m venv "$venv" && "$venv/bin/pip" install --quiet python-nomad==2.1.0
     fi

@@ -9,5 +9,6 @@ mod habits;
 mod import;
 mod keys;
 mod programs;
+mod recording;
 mod session_checks;
 mod shapes;

@@ -9,6 +9,7 @@ mod caller;
 mod edits;
 mod handover;
 mod hosts;
+mod last_saves;
 mod lists;
 mod orders;
 mod program;
@@ -160,12 +161,21 @@ struct Draft {
     files: FileMemory,
 }
 
+impl Draft {
+    fn whole(&self) -> Registrations {
+        let all = self.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
+        Registrations::new(all, None).with_files(self.files.clone())
+    }
+}
+
 /// The contents that are being saved. They may outlast their calls.
 enum Save {
     /// The draft, and the number of changes that then follow the whole in the file.
     Registrations(Draft, Option<usize>),
     /// The orders, and the lines for the log.
     Orders(Vec<Maintenance>, Vec<String>),
+    /// A file of an agent that has stopped.
+    Last,
 }
 
 /// The calls in order of arrival, and the work on the files.
@@ -174,6 +184,8 @@ pub(crate) struct Changes {
     calls: Vec<Call>,
     steps: VecDeque<(CallId, CallStep)>,
     saving: Option<Save>,
+    /// The saves of a stopped agent that have yet to begin.
+    last_saves: VecDeque<NodeOutput>,
     /// Time at which the last save of the registrations failed, and that of the orders.
     failed_at: Option<Instant>,
     orders_failed_at: Option<Instant>,
@@ -314,10 +326,12 @@ impl Changes {
 
     /// Handles the end of a save, whose changes then take effect.
     pub(crate) fn on_saved(&mut self, step: &mut Step<'_>, agent: Option<&mut Agent>, result: Result<(), SaveError>) {
-        let Some((mut save, agent)) = self.saving.take().zip(agent) else { return };
-        let (what, failed_at) = match save {
-            Save::Registrations(..) => ("its registered services", &mut self.failed_at),
-            Save::Orders(..) => ("the change of maintenance", &mut self.orders_failed_at),
+        let Some(mut save) = self.saving.take() else { return };
+        let (agent, what, failed_at) = match (&save, agent) {
+            (Save::Last, _) => return last_saves::report(step, result),
+            (_, None) => return,
+            (Save::Registrations(..), Some(agent)) => (agent, "its registered services", &mut self.failed_at),
+            (Save::Orders(..), Some(agent)) => (agent, "the change of maintenance", &mut self.orders_failed_at),
         };
         let is_news = std::mem::replace(failed_at, result.is_err().then_some(step.now)).is_none();
         if let Err(error) = result {
@@ -337,7 +351,7 @@ impl Changes {
             match &mut save {
                 _ if error == SaveError::Upgrading => return,
                 Save::Registrations(draft, _) => *draft = self.draft(step, agent, false),
-                Save::Orders(..) => {}
+                Save::Orders(..) | Save::Last => {}
             }
         }
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Saving) {
@@ -352,6 +366,7 @@ impl Changes {
                 lines.into_iter().for_each(|line| step.log(Level::Info, line));
                 agent.change_checks(step.now, |checks| checks.set_orders(orders));
             }
+            Save::Last => {}
         }
     }
 
@@ -394,6 +409,7 @@ impl Changes {
 
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
     pub(crate) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
+        self.begin_last_save(step);
         // Many watches that end together must leave room for the programs that renew their TTLs.
         let room = if agent.is_some() { ASKING_MAX.saturating_sub(self.calls.len()) } else { usize::MAX };
         for read in self.watches.take_ended(step.now, agent.as_deref(), room) {
@@ -519,11 +535,7 @@ impl Changes {
         let amendment = amendment.map(|(new, before)| (before + new.records(), new));
         let (amended, output) = match amendment.filter(|it| is_known && records > FEW_RECORDS && it.0 <= records) {
             Some((amended, amendment)) => (amended, NodeOutput::AmendRegistrations(amendment)),
-            None => {
-                let all = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
-                let all = Registrations::new(all, None).with_files(draft.files.clone());
-                (0, NodeOutput::SaveRegistrations(node_id, all))
-            }
+            None => (0, NodeOutput::SaveRegistrations(node_id, draft.whole())),
         };
         step.actions.push(Action::Io(output));
         self.saving = Some(Save::Registrations(draft, Some(amended)));

@@ -93,3 +93,24 @@ fn a_removal_that_a_successor_would_miss_is_refused() {
     assert!(rig.call(deregister()).unwrap_err().ends_with("being upgraded; try again"));
     assert_eq!(rig.health(), Some(CheckStatus::Passing));
 }
+
+#[test]
+fn a_stop_repeats_a_failed_save_unless_a_successor_has_the_files() {
+    for is_replaced in [false, true] {
+        let mut rig = full();
+        rig.call(deregister()).unwrap();
+        if is_replaced {
+            rig.changes.on_replaced();
+        }
+        let mut rng = Rng::from_seed(1);
+        let mut step = Step { now: rig.now, wall: rig.wall(), rng: &mut rng, actions: Vec::new() };
+        rig.changes.on_stop(&mut step, &mut rig.agent);
+        rig.changes.advance(&mut step, None);
+        let saves = matches!(&step.actions[..], [Action::Io(NodeOutput::SaveRegistrations(_, all))] if all.0.services.is_empty());
+        assert_eq!((saves, rig.changes.has_last_saves()), (!is_replaced, !is_replaced));
+        // Another failure must not hold up the exit.
+        rig.changes.on_saved(&mut step, None, rig.disk.clone());
+        rig.changes.advance(&mut step, None);
+        assert!(!rig.changes.has_last_saves());
+    }
+}

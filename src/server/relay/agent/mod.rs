@@ -161,9 +161,12 @@ impl NodeAgent {
         self.agent.as_ref()?.node_address()
     }
 
-    /// Whether the agent has yet to stop, or its last heartbeat has not been answered.
+    /// Whether the agent has yet to stop, its last heartbeat has not been answered, or its last saves have not ended.
     pub(in crate::server) fn is_active(&self) -> bool {
-        self.agent.is_some() || !self.calls.is_empty() || self.departure.retry_at.is_some()
+        self.agent.is_some()
+            || !self.calls.is_empty()
+            || self.departure.retry_at.is_some()
+            || self.changes.has_last_saves()
     }
 
     /// Passes an event to the agent, and performs the resulting actions.
@@ -345,7 +348,10 @@ impl NodeAgent {
                     changes.on_resolved(step, agent, &host, result)
                 });
             }
-            NodeInput::Replaced => self.stop(cx, links, false),
+            NodeInput::Replaced => {
+                self.changes.on_replaced();
+                self.stop(cx, links, false);
+            }
         }
     }
 
@@ -418,12 +424,13 @@ impl NodeAgent {
     /// Ends the heartbeats, probes and publications. The services are not withdrawn. If `leaves` is true, the servers
     /// are asked to mark the node down unless another process sends a heartbeat soon.
     pub(in crate::server) fn stop(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, leaves: bool) {
-        let Some(agent) = self.agent.take() else { return };
+        let Some(mut agent) = self.agent.take() else { return };
         self.give_up(cx, links, Channel::Node);
         self.give_up(cx, links, Channel::Services);
         self.give_up(cx, links, Channel::Alias);
         links.sessions.close_own(cx);
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
+        self.changes.on_stop(&mut step, &mut agent);
         self.idle_checks = agent.stop(&mut step, leaves);
         self.changes.advance(&mut step, None);
         for action in step.actions {

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::rig::cli::{self, Follow};
-use crate::rig::cluster::{Cluster, Shape, SlowSyncs};
+use crate::rig::cluster::{Cluster, Shape};
 use crate::rig::http::request;
 use crate::rig::{Daemon, HttpClient, Setup, eventually};
 
@@ -90,24 +89,25 @@ fn waiters_keep_their_order_when_the_leader_freezes() {
     keep_order(Cluster::start(Shape::of(3).direct()), Cluster::pause);
 }
 
-// The next leader tells an agent of the election at once, and the old leader only after a sync. The agent listens to two
-// of the servers, so each of them takes over once.
+// An agent also takes its calls back if it learns of the election before the leader does, but a test cannot force that.
 #[test]
-#[ignore = "needs strace"]
-fn waiters_at_an_agent_keep_their_order_when_the_leadership_is_transferred() {
+fn waiters_keep_their_order_if_their_agent_is_away_during_a_transfer() {
     let cluster = Cluster::start(Shape::of(3).direct());
-    let (leader, agent) = (cluster.until_leader(), start_agent(&cluster));
-    hold(&agent, "acquire");
-    let waiters = Waiters::start(&cluster, std::iter::repeat_n(agent.rpc.to_string(), 10));
-    for next in [1, 2, 3].map(|nth| (leader + nth) % 3) {
-        let (id, _slow) = (cluster.id_of(next, next), SlowSyncs::of(&cluster, next, Duration::from_millis(100)));
-        eventually("the transfer", || {
-            cluster.daemon(next).holdfast(&["operator", "raft", "transfer-leadership", &id]);
-            (cluster.until_leader() == next).then_some(())
-        });
-        until_waiting(&agent, 10);
-    }
-    hold(&agent, "release");
+    let (leader, mut agent) = (cluster.until_leader(), start_agent(&cluster));
+    let next = cluster.running_but(leader)[0];
+    let (server, id) = (cluster.daemon(next), cluster.id_of(next, next));
+    hold(server, "acquire");
+    let waiters = Waiters::start(&cluster, [agent.rpc, server.rpc].iter().cycle().take(4).map(ToString::to_string));
+    agent.signal(Signal::TERM);
+    assert_eq!(agent.exit().code(), Some(0));
+    until_waiting(server, 2);
+    eventually("the transfer", || {
+        server.holdfast(&["operator", "raft", "transfer-leadership", &id]);
+        (cluster.until_leader() == next).then_some(())
+    });
+    let _agent = agent.setup.clone().rpc(&agent.rpc.to_string()).start();
+    until_waiting(server, 4);
+    hold(server, "release");
     waiters.assert_run_in_order();
 }
 

@@ -1,10 +1,36 @@
 //! Servers whose syncs are slow or hang. `strace` delays the system calls.
 
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::rig::cluster::{Caller, Cluster, Shape, SlowSyncs};
+use crate::rig::cluster::{Caller, Cluster, Shape};
+use crate::rig::daemon::Log;
 use crate::rig::eventually;
+
+/// Delays every sync of one server until it is dropped.
+struct SlowSyncs(Child);
+
+impl SlowSyncs {
+    fn of(cluster: &Cluster, at: usize, delay: Duration) -> SlowSyncs {
+        let inject = format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
+        let pid = cluster.daemon(at).child.id().to_string();
+        let words = ["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid];
+        let mut strace =
+            Command::new("strace").args(words).stderr(Stdio::piped()).spawn().expect("SKIP: strace is missing");
+        let output = Log::read(strace.stderr.take().unwrap()).until("attach");
+        let slow = SlowSyncs(strace);
+        assert!(output.contains("attached"), "SKIP: strace may not attach here: {output}");
+        slow
+    }
+}
+
+impl Drop for SlowSyncs {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 #[test]
 #[ignore = "needs strace"]

@@ -1,13 +1,9 @@
-//! Bad disks for one server: a small one, which the test fills and empties, and a slow one.
+//! A small disk for one server's data folder, which the test fills and empties.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
-
-use super::servers::Cluster;
-use crate::rig::daemon::Log;
+use std::process::Command;
 
 /// A file system in memory; taken down when dropped, also by a test that fails.
 pub struct SmallDisk(PathBuf);
@@ -49,29 +45,5 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily: the server may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
-
-/// Delays every sync of one server until it is dropped.
-pub struct SlowSyncs(Child);
-
-impl SlowSyncs {
-    pub fn of(cluster: &Cluster, at: usize, delay: Duration) -> SlowSyncs {
-        let inject = format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
-        let pid = cluster.daemon(at).child.id().to_string();
-        let words = ["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid];
-        let mut strace =
-            Command::new("strace").args(words).stderr(Stdio::piped()).spawn().expect("SKIP: strace is missing");
-        let output = Log::read(strace.stderr.take().unwrap()).until("attach");
-        let slow = SlowSyncs(strace);
-        assert!(output.contains("attached"), "SKIP: strace may not attach here: {output}");
-        slow
-    }
-}
-
-impl Drop for SlowSyncs {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

@@ -16,7 +16,7 @@ pub mod servers;
 
 pub use agents::Fleet;
 pub use caller::Caller;
-pub use disks::{SlowSyncs, SmallDisk};
+pub use disks::SmallDisk;
 pub use history::{History, Verdict};
 pub use load::{Load, Report};
 pub use network::{LinkProxy, Net, Rule};

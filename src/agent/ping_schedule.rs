@@ -71,6 +71,11 @@ impl PingSchedule {
         (self.round, self.next_at) = (None, self.next_at.min(now));
     }
 
+    /// Returns whether a round waits for its answer.
+    pub(crate) fn is_open(&self) -> bool {
+        self.round.is_some()
+    }
+
     /// Returns whether a round has needed more than one attempt, and is still open.
     pub(crate) fn is_late(&self) -> bool {
         self.round.is_some_and(|round| round.attempts > 0)

@@ -147,6 +147,9 @@ impl Server {
 
     fn on_input_end(&mut self, now: Instant, effect: HealthEffect) {
         self.watch_health(now, effect);
+        if self.relay.as_ref().is_some_and(|relay| relay.agent.has_overdue_ping(now, &self.forwarding)) {
+            self.with_agent(now, |agent, cx, links| agent.ping(cx, links));
+        }
         if self.relay.is_some() && self.shutdown.is_handing_over() {
             self.drain_after_handover(now);
         }

@@ -39,7 +39,7 @@ pub(in crate::server) enum Stage {
     OthersDue,
     /// End the streams and connections of a server that drains.
     Drained,
-    /// Check health, and stop the agent of a relay that has drained.
+    /// Check health, send an overdue ping, and stop the agent of a relay that has drained.
     End(HealthEffect),
 }
 

@@ -272,6 +272,16 @@ impl NodeAgent {
         }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
+        self.ping(cx, links);
+    }
+
+    /// Whether a burst of calls holds up the timer of a ping, so that [`NodeAgent::ping`] is to be called without it.
+    pub(in crate::server) fn has_overdue_ping(&self, now: Instant, forwarding: &Forwarding) -> bool {
+        self.pings.is_overdue(now) && self.next_ping(forwarding).is_some()
+    }
+
+    /// Sends the pings that are due.
+    pub(in crate::server) fn ping(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         if self.next_ping(links.forwarding).is_some_and(|at| at <= cx.now)
             && let Some(mut ping) = self.agent.as_ref().map(|agent| agent.ping(cx.shutdown.is_stopping()))
         {

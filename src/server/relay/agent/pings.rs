@@ -22,6 +22,8 @@ const HOLD_NANOS: u64 = 200_000_000;
 /// Time of pings without a byte from any server after which the connections are presumed dead. One silent server is not
 /// enough, or the whole fleet would dial a leader that is only overloaded.
 const REDIAL_AFTER: Duration = Duration::from_millis(1400);
+/// Lateness from which a ping no longer waits for its timer.
+const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 
 /// The pings of one agent.
 #[derive(Debug, Default)]
@@ -45,6 +47,12 @@ impl Pings {
     /// Returns the time at which to call [`Pings::on_due`].
     pub(super) fn due(&self) -> Instant {
         if self.fresh.is_some() { Instant::ZERO } else { self.schedule.due() }
+    }
+
+    /// Returns whether a ping is to go ahead of its timer, which fires only once all clients have been read. One that
+    /// would judge a server as silent must wait, because that server's answer may be unread.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.schedule.due() + OVERDUE_AFTER <= now && (!self.schedule.is_open() || self.in_flight.is_empty())
     }
 
     /// Returns the server that is most likely to get a call to the leader.

@@ -3,6 +3,7 @@
 mod agent_rules;
 mod fakes;
 mod lookups;
+mod pings;
 mod silence;
 mod startup;
 

@@ -17,6 +17,8 @@ fn the_usual_templates_find_their_addresses() {
         (r#"{{ GetInterfaceIP "eth0" }}"#, "10.0.0.5"),
         ("127.0.0.1 {{GetInterfaceIP `docker.`}}:8301", "127.0.0.1 172.17.0.1:8301"),
         (r#"{{ GetInterfaceIP "wlan0" }}"#, ""),
+        (r"{{ GetInterfaceIP `^docker\w{1,15}$` }}", "172.17.0.1"),
+        (r"{{ GetInterfaceIP `^\pLocker` }}", "172.17.0.1"),
         (r#"{{ GetInterfaceIPs "eth0" }}"#, "10.0.0.5 fe80::1 fd00::5"),
         ("{{- GetPrivateIP -}}", "10.0.0.5"),
         ("{{ GetPrivateIPs }}", "172.17.0.1 10.0.0.5 fd00::5"),

@@ -36,11 +36,11 @@ const WRITE_AT_ONCE_BYTES: usize = 8 * 1024;
 
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
-        if !self.connections.to_read.has_completed_pass() && self.machine.is_full() {
-            return;
-        }
+        let awaits_pass = !self.connections.to_read.has_completed_pass() && self.machine.is_full();
         for number in 0..self.acceptors.len() {
-            if self.connections.handshakes.has_space(number) {
+            // A datagram displaces no connection.
+            let must_wait = awaits_pass && self.acceptors.get(number).is_some_and(|it| it.udp().is_none());
+            if !must_wait && self.connections.handshakes.has_space(number) {
                 let mut slice = Slice::default();
                 let mut when_full = 0;
                 self.accept_on(number, |this| {

@@ -23,6 +23,7 @@ use crate::base::service::{
     CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, SERVICES_PER_NODE_MAX,
 };
 use crate::base::time::{Instant, WallTime};
+use crate::wire::body::registration::formats::definition_of;
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
 use self::access::Verdict;
@@ -32,7 +33,6 @@ use self::remote::Round;
 use self::replacing::carry_over;
 use self::state::CheckState;
 pub(super) use self::state::{NOT_PASSED, Shown, unix_millis};
-use super::formats::definition_of;
 use super::io::{FileMemory, NodeOutput, Registrations};
 use super::step::{Action, Step};
 

@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::api::http::{FileContext, owners_of_lone_checks, read_file};
+use crate::api::http::{owners_of_lone_checks, read_file};
 use crate::base::service::{CONFIGURED_CHECKS_MAX, Definition, Source, check_id};
 use crate::config::node::consul::{Parts, Unusable};
 
-use super::formats::{check_of, definition_of};
 use super::io::NodeSetup;
 
 /// Reads one of Consul's files for the node with this name.
@@ -21,8 +20,7 @@ use super::io::NodeSetup;
 /// # Errors
 /// The first problem, with its line.
 pub(crate) fn parse(text: &str, node: &str) -> Result<Parts, Unusable> {
-    let read = read_file(text, FileContext { node, service: definition_of, check: check_of });
-    read.map_err(|why| unusable(why, text))
+    read_file(text, node).map_err(|why| unusable(why, text))
 }
 
 /// Describes a file with this error and this text.

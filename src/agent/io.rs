@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::changes::Amendment;
-use super::formats::lacks_caller;
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
+use crate::wire::body::registration::formats::lacks_caller;
 use crate::wire::body::registration::{OwnPermissions, Registration};
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.

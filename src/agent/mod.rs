@@ -7,7 +7,6 @@
 pub(crate) mod changes;
 pub(crate) mod checks;
 pub(crate) mod files;
-mod formats;
 pub(crate) mod io;
 pub(crate) mod machine;
 pub(crate) mod node;

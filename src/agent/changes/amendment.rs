@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::io::{FileMemory, Registrations, SavedTtl};
 use crate::base::service::Definition;
 use crate::wire::body::registration::Registration;
-
-use super::super::formats::registration_of;
+use crate::wire::body::registration::formats::registration_of;
 
 /// The changes of one save. There is no derived `Debug`, because a registration contains a token.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

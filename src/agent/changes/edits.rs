@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::Draft;
-use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::secret::Token;
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, Maintenance, OUTPUT_BYTES_MAX, Program,
     REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
 };
-use crate::wire::body::registration::{RegisteredCheck, Registration, ServicePermissions, TOKEN_BYTES_MAX};
+use crate::wire::body::registration::formats::{check_of, definition_of};
+use crate::wire::body::registration::{Registration, ServicePermissions, TOKEN_BYTES_MAX};
 use crate::wire::class::with_status;
 
 /// An authorized request, with the facts about its caller and about the machine.
@@ -179,15 +179,12 @@ fn edited(old: Option<&Definition>, edit: Edit<'_>) -> Result<Definition, String
                 checks.retain(|old| replaces(request, old));
                 maintenance = None;
             }
-            for check in request.new_checks() {
-                let mut check =
-                    RegisteredCheck { alias_readable: None, registrant: registrant.to_owned(), ..check.clone() };
-                check.renewed_at = edit.renewed_at.filter(|_| check.ttl_millis > 0).unwrap_or(check.renewed_at);
-                check.set_alias_token(&query.auth_token);
-                if check.alias_node.eq_ignore_ascii_case(edit.name) {
-                    OWN_NODE.clone_into(&mut check.alias_node);
+            for mut check in request.new_checks().iter().map(check_of) {
+                if let (CheckKind::Ttl(_), Some(renewed_at)) = (&check.kind, edit.renewed_at) {
+                    check.saved.renewed_at = renewed_at;
                 }
-                put(&mut checks, check_of(&check))?;
+                let kind = check.kind.on_node(edit.name, Some(Token(query.auth_token.clone())));
+                put(&mut checks, CheckDefinition { kind, registrant: registrant.to_owned(), ..check })?;
             }
         }
         AgentCall::RemoveCheck => checks.retain(|check| check.id != *id),

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Draft;
 use super::edits::{self, Edit};
-use crate::agent::formats::{definition_of, registration_of};
 use crate::agent::io::{Registrations, SavedTtl};
 use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, OUTPUT_BYTES_MAX, Usage};
 use crate::wire::body::query::QueryOptions;
+use crate::wire::body::registration::formats::{definition_of, registration_of};
 use crate::wire::body::registration::{Registration, ServicePermissions};
 use crate::wire::class::split_status;
 

@@ -31,6 +31,7 @@ use crate::base::id::CallId;
 use crate::base::service::{Definition, Maintenance};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
+use crate::wire::body::registration::formats::registration_of;
 use crate::wire::body::registration::{PermissionQuery, ServicePermissions};
 use crate::wire::class::with_status;
 
@@ -41,7 +42,6 @@ pub(crate) use self::handover::{Handover, HandoverLoss, PlannedInstance, TtlResu
 use self::hosts::Hosts;
 use self::program::ProgramCall;
 use self::watches::Watches;
-use super::formats::registration_of;
 use super::io::{FileMemory, NodeOutput, Registrations, SaveError};
 use super::machine::Agent;
 use super::step::{Action, Step};

@@ -72,7 +72,7 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         CheckKind::Probe(Check { probe: Probe::Tcp(address) | Probe::Tls(address, _), .. }) => {
             (kind::TCP, address.clone())
         }
-        CheckKind::Probe(Check { probe: Probe::Http(url) | Probe::HttpWith(url, _), .. }) => {
+        CheckKind::Probe(Check { probe: Probe::Http(url, _), .. }) => {
             (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
         }
         CheckKind::Probe(Check { probe: Probe::Grpc(target, _), .. }) => (kind::GRPC, target.clone()),

@@ -6,7 +6,7 @@ use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::PublishedChecks;
 
 fn check(name: &str, url: &str) -> CheckDefinition {
-    let probe = Probe::Http(url.to_owned());
+    let probe = Probe::Http(url.to_owned(), Box::default());
     let check = Check { probe, interval: seconds(3600), timeout: seconds(8), failures: 1, successes: 1 };
     CheckDefinition { name: name.to_owned(), ..CheckDefinition::new(CheckKind::Probe(check)) }
 }

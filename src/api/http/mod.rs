@@ -33,7 +33,7 @@ use crate::wire::http::{HttpReply, HttpRequest};
 pub(crate) use self::body::go_time_of;
 pub(crate) use self::consul::read_registration;
 pub(crate) use self::consul::{
-    ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, service_bodies, unserved_route,
+    ConsulAgent, ConsulNode, owners_of_lone_checks, read_file, service_bodies, unserved_route,
 };
 pub(crate) use self::consul::{ConsulRendering, meta_headers as consul_meta_headers};
 pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};

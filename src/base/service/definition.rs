@@ -64,6 +64,21 @@ pub(crate) enum CheckKind {
     Unserved(String),
 }
 
+impl CheckKind {
+    /// Gives an alias the token of its caller, and makes it a local one if it names the node `own`.
+    pub(crate) fn on_node(self, own: &str, token: Option<Token>) -> CheckKind {
+        match self {
+            CheckKind::RemoteAlias { node, instance, .. } if !node.eq_ignore_ascii_case(own) => {
+                CheckKind::RemoteAlias { node, instance, token }
+            }
+            CheckKind::RemoteAlias { instance, .. } | CheckKind::Alias { instance, .. } => {
+                CheckKind::Alias { instance, token, readable: None }
+            }
+            other => other,
+        }
+    }
+}
+
 /// A check of an instance or of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CheckDefinition {

@@ -123,10 +123,8 @@ pub(crate) struct Check {
 pub enum Probe {
     /// Passes if `HOST:PORT` accepts a connection.
     Tcp(String),
-    /// Passes if a GET of the URL has a status from 200 to 299.
-    Http(String),
-    /// Like `Http`, with options that differ from the defaults.
-    HttpWith(String, Box<HttpOptions>),
+    /// Passes if a request for the URL has a status from 200 to 299.
+    Http(String, Box<HttpOptions>),
     /// Passes if gRPC's health call at `HOST:PORT` or `HOST:PORT/SERVICE` answers `SERVING`. It uses TLS if it has
     /// options, of which only those of TLS count.
     Grpc(String, Option<Box<HttpOptions>>),
@@ -170,10 +168,9 @@ impl Probe {
             Probe::Tcp(_) | Probe::Command(_) => return None,
             Probe::Tls(_, options) => return Some(&options.trust),
             Probe::Grpc(_, options) => return options.as_ref().map(|options| &options.trust),
-            Probe::Http(url) => (url, &Trust::System),
             // A redirect may lead to `https`.
-            Probe::HttpWith(_, options) if options.follows_redirects => return Some(&options.trust),
-            Probe::HttpWith(url, options) => (url, &options.trust),
+            Probe::Http(_, options) if options.follows_redirects => return Some(&options.trust),
+            Probe::Http(url, options) => (url, &options.trust),
         };
         url.split_once(':')?.0.eq_ignore_ascii_case("https").then_some(trust)
     }
@@ -187,7 +184,7 @@ impl fmt::Debug for Probe {
             Probe::Tls(address, _) => write!(f, "Tls({address})"),
             Probe::Grpc(target, _) => write!(f, "Grpc({target})"),
             Probe::Command(_) => f.write_str("Command"),
-            Probe::Http(_) | Probe::HttpWith(..) => f.write_str("Http"),
+            Probe::Http(..) => f.write_str("Http"),
         }
     }
 }

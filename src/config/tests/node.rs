@@ -23,7 +23,7 @@ fn a_node_and_its_services_are_read() {
     assert_eq!((node.meta["rack"].as_str(), node.meta["a.b"].as_str()), ("r4", "c d"));
     let [first, second] = node.services.as_slice() else { panic!("{node:?}") };
     assert_eq!((first.namespace.as_str(), first.address, first.port, first.tags.len()), ("default", None, 80, 1));
-    let (probe, interval) = (Probe::Http("http://a/b".to_owned()), Duration::from_secs(10));
+    let (probe, interval) = (Probe::Http("http://a/b".to_owned(), Box::default()), Duration::from_secs(10));
     assert_eq!(
         first.checks[0].probe(),
         Some(&Check { probe, interval, timeout: Duration::from_secs(2), failures: 2, successes: 1 })

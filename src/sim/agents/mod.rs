@@ -100,7 +100,7 @@ impl Machine {
         let program = |slot: u16| {
             let port = STEADY_PORT + slot;
             let probe = match slot {
-                1 => Some(Probe::Http(format!("http://127.0.0.1:{port}/health"))),
+                1 => Some(Probe::Http(format!("http://127.0.0.1:{port}/health"), Box::default())),
                 2 if nth % 2 == 1 => None,
                 _ => Some(Probe::Tcp(format!("127.0.0.1:{port}"))),
             };

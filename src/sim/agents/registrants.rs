@@ -107,7 +107,7 @@ impl Registrant {
 
     /// Returns whether a probe is aimed at this program.
     pub(super) fn is_target_of(&self, probe: &Probe) -> bool {
-        matches!(probe, Probe::Tcp(target) | Probe::HttpWith(target, _) if *target == self.target())
+        matches!(probe, Probe::Tcp(target) | Probe::Http(target, _) if *target == self.target())
     }
 
     fn target(&self) -> String {

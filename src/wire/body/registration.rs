@@ -2,6 +2,8 @@
 //!
 //! With that method, an agent asks a server what the caller of one of its own routes may do.
 
+pub(crate) mod formats;
+
 use std::collections::BTreeMap;
 
 use ring::digest::{SHA256, digest};
@@ -50,7 +52,7 @@ wire_structs! {
         has_default_token: Option<bool> = "DefaultToken",
     }
 
-    /// A registered check. It has `ttl_millis`, `http`, `tcp`, `grpc` or an alias.
+    /// The format of a registered check in a call and in the agent's file. [`formats::check_of`] finds its kind.
     #[derive(Eq, Serialize, Deserialize)]
     #[serde(default)]
     pub struct RegisteredCheck {
@@ -178,14 +180,5 @@ impl RegisteredCheck {
 
     pub(crate) fn set_status(&mut self, status: CheckStatus) {
         (self.is_passing, self.is_warning) = (status != CheckStatus::Critical, status == CheckStatus::Warning);
-    }
-
-    pub(crate) fn is_alias(&self) -> bool {
-        !self.alias_service.is_empty() || !self.alias_node.is_empty()
-    }
-
-    /// Returns the name and the value of each header.
-    pub(crate) fn header_list(&self) -> Vec<(String, String)> {
-        self.headers.iter().flat_map(|(name, all)| all.iter().map(|value| (name.clone(), value.clone()))).collect()
     }
 }

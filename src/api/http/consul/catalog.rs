@@ -134,7 +134,8 @@ fn definition(object: &mut Object<'_>) -> Parsed<(&'static str, String)> {
         fields.extend(object.get::<bool>(name, "true or false")?.then(|| (name.to_owned(), true.into())));
     }
     for name in TIMES {
-        let nanos = i64::try_from(object.millis(name, 1..=u64::MAX)?.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+        let nanos =
+            object.duration(name, 1..=u64::MAX)?.map_or(0, |time| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
         fields.extend((nanos > 0).then(|| (name.to_owned(), go_duration_text(nanos).into())));
     }
     let headers: BTreeMap<String, Vec<String>> = object.get("Header", "an object of lists of strings")?;

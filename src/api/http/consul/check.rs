@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use crate::base::ascii::percent_encoded;
 use crate::base::host::{UrlParts, split_credentials};
-use crate::base::service::{CHECK_TIME_MAX, CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
+use crate::base::service::{
+    CHECK_TIME_MAX, Check, CheckDefinition, CheckKind, CheckStatus, HttpOptions, ID_BYTES_MAX, OUTPUT_BYTES_MAX, Probe,
+    SavedResult, Trust, check_id, in_field,
+};
 use crate::config::node::url::CheckUrl;
-use crate::config::{check_headers, check_tcp_target, tls_server_name};
+use crate::config::{check_command, check_headers, check_tcp_target, tls_server_name};
 use crate::wire::body::registration::RegisteredCheck;
+use crate::wire::body::registration::formats::registered_check_of;
 
 use super::registration::{Object, Parsed};
 
@@ -17,8 +22,9 @@ const INTERVAL: RangeInclusive<u64> = 100..=CHECK_TIME_MAX.as_secs() * 1000;
 const TIMEOUT: RangeInclusive<u64> = 1..=CHECK_TIME_MAX.as_secs() * 1000;
 const TTL: RangeInclusive<u64> = 1..=u64::MAX;
 const REMOVE_AFTER: RangeInclusive<u64> = 60_000..=u64::MAX;
-/// The timeout of a probe that has none.
-pub(super) const TIMEOUT_MILLIS: u64 = 10_000;
+/// The timeouts of a request and of a command that have none, as in Consul 1.7.3.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const METHOD_BYTES_MAX: usize = 32;
 
 const NO_COMMANDS: &str = "commands are never accepted over HTTP";
@@ -36,11 +42,11 @@ pub(super) const UNSERVED: [(&str, &str); 7] = [
 /// Reads the body of `check/register`. Also returns the ID of the instance, which is empty for a check of the node.
 pub(super) fn lone(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)> {
     let (service_id, mut check) = (object.text("ServiceID")?, read(object)?);
-    name_lone(&service_id, &mut check).map(|()| (service_id, check))
+    name_lone(&service_id, &mut check).map(|()| (service_id, registered_check_of(&check)))
 }
 
 /// Gives a check that stands outside of a service its default ID and name.
-pub(super) fn name_lone(service_id: &str, check: &mut RegisteredCheck) -> Parsed<()> {
+pub(super) fn name_lone(service_id: &str, check: &mut CheckDefinition) -> Parsed<()> {
     match (&*check.id, &*check.name, service_id) {
         ("", "", "") => return Err("Missing check name".to_owned()),
         ("", "", _) => check.id = format!("service:{service_id}"),
@@ -49,7 +55,7 @@ pub(super) fn name_lone(service_id: &str, check: &mut RegisteredCheck) -> Parsed
         _ => {}
     }
     if service_id.is_empty() {
-        check.remove_after_millis = 0;
+        check.remove_after = None;
     }
     Ok(())
 }
@@ -79,53 +85,30 @@ fn usual_url(url: &str) -> String {
 }
 
 /// Reads a check. Its ID is empty if it has none.
-pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
+pub(super) fn read(object: &mut Object<'_>) -> Parsed<CheckDefinition> {
     if let Some((name, why)) = UNSERVED.into_iter().find(|(name, _)| object.take(name).is_some()) {
         return Err(format!("{name}: {why}"));
     }
-    let check = fields(object, TIMEOUT_MILLIS)?;
-    validate(&check).map(|()| check)
+    let check = fields(object, Vec::new())?;
+    if let CheckKind::Unserved(why) = check.kind { Err(why) } else { Ok(check) }
 }
 
-/// Reads the fields of a check, which [`validate`] has yet to accept.
-pub(super) fn fields(object: &mut Object<'_>, default_timeout_millis: u64) -> Parsed<RegisteredCheck> {
+/// Reads a check, which runs `command` unless that is empty. Only a field with a wrong name or type is an error. With any
+/// other fault, the check is [`CheckKind::Unserved`].
+pub(super) fn fields(object: &mut Object<'_>, command: Vec<String>) -> Parsed<CheckDefinition> {
     let id = [object.text("ID")?, object.text("CheckID")?].into_iter().find(|id| !id.is_empty());
     in_field("CheckID", id.as_deref().map_or(Ok(()), check_id))?;
-    let timeout = Some(object.millis("Timeout", TIMEOUT)?).filter(|millis| *millis > 0);
-    let mut check = RegisteredCheck {
+    let failures_before_warning = object.get("FailuresBeforeWarning", "a whole number")?;
+    let check = CheckDefinition {
         id: id.unwrap_or_default(),
         name: cut(object.text("Name")?, ID_BYTES_MAX),
         notes: cut(object.text("Notes")?, OUTPUT_BYTES_MAX),
-        ttl_millis: object.millis("TTL", TTL)?,
-        http: usual_url(&object.text("HTTP")?),
-        tcp: dialled(&object.text("TCP")?),
-        tcp_uses_tls: object.get("TCPUseTLS", "true or false")?,
-        grpc: dialled(&object.text("GRPC")?),
-        alias_service: object.text("AliasService")?,
-        alias_node: object.text("AliasNode")?,
-        interval_millis: object.millis("Interval", INTERVAL)?,
-        timeout_millis: timeout.unwrap_or(default_timeout_millis),
-        failures: object.get::<u32>("FailuresBeforeCritical", "a whole number")?.max(1),
-        failures_before_warning: object.get("FailuresBeforeWarning", "a whole number")?,
-        successes: object.get::<u32>("SuccessBeforePassing", "a whole number")?.max(1),
-        method: object.text("Method")?,
-        headers: headers(object)?,
-        body: object.text("Body")?,
-        disables_redirects: object.get("DisableRedirects", "true or false")?,
-        grpc_uses_tls: object.get("GRPCUseTLS", "true or false")?,
-        tls_server_name: object.text("TLSServerName")?,
-        tls_skip_verify: object.get("TLSSkipVerify", "true or false")?,
-        remove_after_millis: object.millis("DeregisterCriticalServiceAfter", REMOVE_AFTER)?,
-        ..RegisteredCheck::default()
+        kind: kind(object, command, failures_before_warning)?,
+        failures_before_warning,
+        remove_after: object.duration("DeregisterCriticalServiceAfter", REMOVE_AFTER)?,
+        saved: SavedResult { status: object.status()?.or(Some(CheckStatus::Critical)), ..SavedResult::default() },
+        registrant: String::new(),
     };
-    check.set_status(object.status()?.unwrap_or(CheckStatus::Critical));
-    if check.method == "GET" {
-        check.method.clear();
-    }
-    // The probe writes these itself.
-    check.headers.retain(|name, _| !["connection", "content-length"].iter().any(|own| name.eq_ignore_ascii_case(own)));
-    // Consul sends only the first.
-    check.headers.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("host")).for_each(|(_, all)| all.truncate(1));
     // Consul ignores these too: a check within a service belongs to it, and the others concern other kinds of checks.
     for name in ["ServiceID", "Shell", "Token"] {
         object.text(name)?;
@@ -136,42 +119,98 @@ pub(super) fn fields(object: &mut Object<'_>, default_timeout_millis: u64) -> Pa
     object.refuse_rest().map(|()| check)
 }
 
-/// Reads `Header`, in which null is an empty list or text.
-fn headers(object: &mut Object<'_>) -> Parsed<BTreeMap<String, Vec<String>>> {
-    let given: BTreeMap<String, Option<Vec<Option<String>>>> = object.get("Header", "an object of lists of strings")?;
-    let texts = |all: Option<Vec<Option<String>>>| all.into_iter().flatten().map(Option::unwrap_or_default).collect();
-    Ok(given.into_iter().map(|(name, all)| (name, texts(all))).collect())
+/// Reads the fields that decide how a check gets its status. They must name exactly one kind.
+fn kind(object: &mut Object<'_>, command: Vec<String>, failures_before_warning: u32) -> Parsed<CheckKind> {
+    let is_command = !command.is_empty();
+    let (interval, timeout) = (object.duration("Interval", INTERVAL)?, object.duration("Timeout", TIMEOUT)?);
+    let timeout = timeout.unwrap_or(if is_command { COMMAND_TIMEOUT } else { REQUEST_TIMEOUT });
+    let failures = object.get::<u32>("FailuresBeforeCritical", "a whole number")?.max(1);
+    let successes = object.get::<u32>("SuccessBeforePassing", "a whole number")?.max(1);
+    let (options, of_options) = options(object)?;
+    let (tcp_tls, grpc_tls) = (object.flag("TCPUseTLS")?, object.flag("GRPCUseTLS")?);
+    let mut given = |name| object.text(name).map(|text| Some(text).filter(|text| !text.is_empty()));
+    let tcp = |target| if tcp_tls { Probe::Tls(target, options.clone()) } else { Probe::Tcp(target) };
+    let probes = [
+        given("HTTP")?.map(|url| Probe::Http(usual_url(&url), options.clone())),
+        given("TCP")?.map(|target| tcp(dialled(&target))),
+        given("GRPC")?.map(|target| Probe::Grpc(dialled(&target), grpc_tls.then(|| options.clone()))),
+        is_command.then_some(Probe::Command(command)),
+    ];
+    let alias = match (given("AliasService")?, given("AliasNode")?) {
+        (id, Some(node)) => Some(CheckKind::RemoteAlias { node, instance: id.unwrap_or_default(), token: None }),
+        (id, None) => id.map(|instance| CheckKind::Alias { instance, token: None, readable: None }),
+    };
+    let others = [alias, object.duration("TTL", TTL)?.map(CheckKind::Ttl)];
+    let (mut probes, mut others) = (probes.into_iter().flatten(), others.into_iter().flatten());
+    let kind = match (interval, probes.next(), others.next(), probes.count() + others.count()) {
+        (Some(interval), Some(probe), None, 0) => {
+            Ok(CheckKind::Probe(Check { probe, interval, timeout, failures, successes }))
+        }
+        (None, None, Some(other), 0) => Ok(other),
+        _ if is_command => Err("a check with args needs an interval, and has no other kind"),
+        _ => Err("a check needs either TTL, or an alias, or Interval and one of HTTP, TCP and GRPC"),
+    };
+    let valid = kind.map_err(str::to_owned).and_then(|kind| match check_target(&kind).map(|()| kind) {
+        Ok(_) if !is_command && failures_before_warning > failures => {
+            Err("FailuresBeforeWarning must not exceed FailuresBeforeCritical".to_owned())
+        }
+        Ok(kind) if !is_command => of_options.map(|()| kind),
+        other => other,
+    });
+    Ok(valid.unwrap_or_else(CheckKind::Unserved))
 }
 
-pub(super) fn validate(check: &RegisteredCheck) -> Parsed<()> {
-    let targets = [&check.http, &check.tcp, &check.grpc].into_iter().filter(|target| !target.is_empty()).count();
-    let is_probe = check.interval_millis > 0;
-    let kinds = [is_probe, check.ttl_millis > 0, check.is_alias()].into_iter().filter(|is| *is).count();
-    if kinds != 1 || targets != usize::from(is_probe) {
-        return Err("a check needs either TTL, or an alias, or Interval and one of HTTP, TCP and GRPC".to_owned());
+/// Reads the options of a request. Also returns the reason why they are invalid, if they are.
+fn options(object: &mut Object<'_>) -> Parsed<(Box<HttpOptions>, Parsed<()>)> {
+    let server_name = Some(object.text("TLSServerName")?).filter(|name| !name.is_empty());
+    let server_name = in_field("TLSServerName", server_name.map(|name| tls_server_name(&name)).transpose());
+    let options = HttpOptions {
+        headers: headers(object)?,
+        server_name: server_name.clone().unwrap_or_default(),
+        trust: if object.flag("TLSSkipVerify")? { Trust::Any } else { Trust::System },
+        method: Some(object.text("Method")?).filter(|method| method != "GET").unwrap_or_default(),
+        body: object.text("Body")?,
+        follows_redirects: !object.flag("DisableRedirects")?,
+        warns: true,
+    };
+    let is_word = options.method.len() <= METHOD_BYTES_MAX && options.method.bytes().all(|it| it.is_ascii_alphabetic());
+    let of_method = if is_word { Ok(()) } else { Err("Method: a method is one word, such as HEAD".to_owned()) };
+    let validity = server_name.and(of_method).and(in_field("Header", check_headers(&options.headers)));
+    Ok((Box::new(options), validity))
+}
+
+/// Reads `Header`, in which null is an empty list or text.
+fn headers(object: &mut Object<'_>) -> Parsed<Vec<(String, String)>> {
+    let given: BTreeMap<String, Option<Vec<Option<String>>>> = object.get("Header", "an object of lists of strings")?;
+    let pairs = given.into_iter().flat_map(|(name, all)| {
+        let most = match &*name.to_ascii_lowercase() {
+            // The probe writes these itself.
+            "connection" | "content-length" => 0,
+            // Consul sends only the first.
+            "host" => 1,
+            _ => usize::MAX,
+        };
+        all.into_iter().flatten().take(most).map(move |value| (name.clone(), value.unwrap_or_default()))
+    });
+    Ok(pairs.collect())
+}
+
+fn check_target(kind: &CheckKind) -> Parsed<()> {
+    let of_alias = |id: &str| if id.is_empty() { Ok(()) } else { in_field("AliasService", check_id(id)) };
+    match kind {
+        CheckKind::Probe(check) => match &check.probe {
+            Probe::Http(url, _) => in_field("HTTP", CheckUrl::parse(url).map(drop).map_err(str::to_owned)),
+            Probe::Tcp(target) | Probe::Tls(target, _) => in_field("TCP", check_tcp_target(target)),
+            Probe::Grpc(target, _) => {
+                let address = target.split('/').next().filter(|address| !address.is_empty());
+                in_field("GRPC", check_id(target).and(check_tcp_target(address.unwrap_or(target))))
+            }
+            Probe::Command(command) => in_field("args", check_command(command)),
+        },
+        CheckKind::Alias { instance, .. } => of_alias(instance),
+        CheckKind::RemoteAlias { node, instance, .. } => of_alias(instance).and(in_field("AliasNode", check_id(node))),
+        CheckKind::Ttl(_) | CheckKind::Maintenance(_) | CheckKind::Unserved(_) => Ok(()),
     }
-    let grpc_address = check.grpc.split('/').next().unwrap_or_default();
-    type Rule = fn(&str) -> Parsed<()>;
-    let rules: [(&str, &str, Rule); 8] = [
-        ("HTTP", &check.http, |url| CheckUrl::parse(url).map(drop).map_err(str::to_owned)),
-        ("TCP", &check.tcp, check_tcp_target),
-        ("GRPC", &check.grpc, check_id),
-        ("GRPC", if grpc_address.is_empty() { &check.grpc } else { grpc_address }, check_tcp_target),
-        ("AliasService", &check.alias_service, check_id),
-        ("AliasNode", &check.alias_node, check_id),
-        ("TLSServerName", &check.tls_server_name, |name| tls_server_name(name).map(drop)),
-        ("Method", &check.method, |method| {
-            let is_word = method.len() <= METHOD_BYTES_MAX && method.bytes().all(|byte| byte.is_ascii_alphabetic());
-            if is_word { Ok(()) } else { Err("a method is one word, such as HEAD".to_owned()) }
-        }),
-    ];
-    for (name, value, rule) in rules.into_iter().filter(|(_, value, _)| !value.is_empty()) {
-        in_field(name, rule(value))?;
-    }
-    if check.failures_before_warning > check.failures {
-        return Err("FailuresBeforeWarning must not exceed FailuresBeforeCritical".to_owned());
-    }
-    in_field("Header", check_headers(&check.header_list()))
 }
 
 #[cfg(test)]
@@ -191,7 +230,7 @@ mod tests {
             ("HTTP", "http://:token@db/", "http://:token@db/"),
         ] {
             let body = json!({ field: given, "Interval": "1s", "Header": { "Connection": ["close"] } });
-            let check = Object::read(&body, "a check", read).unwrap();
+            let check = registered_check_of(&Object::read(&body, "a check", read).unwrap());
             assert_eq!([check.tcp, check.grpc, check.http].concat(), dialled);
         }
     }

@@ -3,12 +3,10 @@
 
 use serde_json::{Map, Value as Json};
 
-use crate::base::service::{
-    CheckDefinition, CheckKind, CheckStatus, Definition, Probe, Source, check_unreserved, in_field,
-};
-use crate::config::check_command;
+use crate::base::service::{CheckDefinition, CheckKind, CheckStatus, Source, check_unreserved, in_field};
 use crate::config::node::consul::{Part, Parts};
-use crate::wire::body::registration::{RegisteredCheck, Registration, TOKEN_BYTES_MAX};
+use crate::wire::body::registration::formats::definition_of;
+use crate::wire::body::registration::{Registration, TOKEN_BYTES_MAX};
 use crate::wire::hcl::{self, Item, Value};
 
 use super::registration::{self, Object, Parsed, normalized};
@@ -16,8 +14,6 @@ use super::{check, losses};
 
 /// Maximum number of definitions and settings in one file.
 const PARTS_MAX: usize = 16_384;
-/// The timeout of a command that has none, as in Consul 1.7.3.
-const COMMAND_MILLIS: u64 = 30_000;
 /// The fields that are numbers, and those whose keys the user chooses, by their normalized names.
 const NUMBERS: [&str; 7] = [
     "port",
@@ -32,22 +28,14 @@ const MAPS: [&str; 3] = ["meta", "header", "taggedaddresses"];
 /// The fields of a check that only files have, and that keep it from running.
 const UNSERVED: [(&str, &str); 1] = [("script", "a command is a list in args")];
 
-/// The name of the node, and the agent's conversions of what a program has registered.
-#[derive(Clone, Copy)]
-pub(crate) struct FileContext<'a> {
-    pub(crate) node: &'a str,
-    pub(crate) service: fn(&Registration) -> Definition,
-    pub(crate) check: fn(&RegisteredCheck) -> CheckDefinition,
-}
-
-/// Returns the definitions in a file.
+/// Returns the definitions in a file of the node with this name.
 ///
 /// # Errors
 /// The first problem, with its line.
-pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, String> {
+pub(crate) fn read_file(text: &str, node: &str) -> Result<Parts, String> {
     // A heredoc would keep the carriage returns.
     let text = text.replace("\r\n", "\n");
-    let mut file = File { lines: hcl::Lines::of(&text), context, parts: Vec::new(), counted: 0 };
+    let mut file = File { lines: hcl::Lines::of(&text), node, parts: Vec::new(), counted: 0 };
     for item in &hcl::read_consul_file(&text)? {
         match &*name_of(item) {
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
@@ -139,7 +127,7 @@ impl<'a> Block<'a> {
 
 struct File<'a> {
     lines: hcl::Lines,
-    context: FileContext<'a>,
+    node: &'a str,
     parts: Vec<(usize, Part)>,
     /// The number of parts that count towards [`PARTS_MAX`]. A remark about a definition does not.
     counted: usize,
@@ -200,7 +188,7 @@ impl File<'_> {
         });
         let registration = registration.map_err(|why| self.error_in(block, &why))?;
         lost.extend(losses::of_service(&fields, &registration));
-        let (mut service, id) = ((self.context.service)(&registration), registration.id);
+        let (mut service, id) = (definition_of(&registration), registration.id);
         if let Source::Program(mut details) = std::mem::take(&mut service.source) {
             details.extras.is_unresolved = !details.extras.host.is_empty();
             service.source = Source::ConsulFile(details);
@@ -228,7 +216,7 @@ impl File<'_> {
             for block in self.blocks(item)? {
                 let port = Object::read(&object_of("ports", block.items), "a port", |it| {
                     it.text("Name")?;
-                    Ok((it.get::<bool>("Default", "true or false")?, it.get("Port", "a number from 0 to 65535")?))
+                    Ok((it.flag("Default")?, it.get("Port", "a number from 0 to 65535")?))
                 });
                 ports.push(port.map_err(|why| self.error_in(block, &why))?);
             }
@@ -251,92 +239,49 @@ impl File<'_> {
     fn check(&mut self, block: Block<'_>, within: Option<(&str, String)>) -> Parsed<()> {
         let fields = object_of("check", block.items);
         let read = Object::read(&fields, "a check", |object| {
-            let (owner, mut given) = (object.text("ServiceID")?, GivenCheck::read(object)?);
+            let (owner, mut given) = (object.text("ServiceID")?, read_check(object, self.node)?);
             let owner = match within {
                 Some((owner, default_id)) => {
-                    if given.fields.id.is_empty() {
-                        given.fields.id = default_id;
+                    if given.id.is_empty() {
+                        given.id = default_id;
                     }
                     owner.to_owned()
                 }
-                None => check::name_lone(&owner, &mut given.fields).map(|()| owner)?,
+                None => check::name_lone(&owner, &mut given).map(|()| owner)?,
             };
-            in_field("ID", check_unreserved(&given.fields.id))?;
+            in_field("ID", check_unreserved(&given.id))?;
             Ok((owner, given))
         });
         let (owner, mut given) = read.map_err(|why| self.error_in(block, &why))?;
         // In a file, 0 is not the default.
         if block.field("failuresbeforewarning").is_some_and(|item| matches!(item.value, Value::Text(_))) {
-            given.fields.failures_before_warning = given.fields.failures_before_warning.max(1);
+            given.failures_before_warning = given.failures_before_warning.max(1);
         }
-        let subject = format!("a part of check {:?}", given.fields.id);
-        self.push(block.start, Part::Check(owner, Box::new(given.into_definition(self.context))))?;
+        let subject = format!("a part of check {:?}", given.id);
+        self.push(block.start, Part::Check(owner, Box::new(given)))?;
         self.remark(block, &subject, losses::of_check(&fields));
         Ok(())
     }
 }
 
-/// A check whose fields have the right names and types.
-struct GivenCheck {
-    fields: RegisteredCheck,
-    command: Vec<String>,
-    /// The reason why checks of its kind do not run, if any.
-    unserved: Option<String>,
-}
-
-impl GivenCheck {
-    fn read(object: &mut Object<'_>) -> Parsed<GivenCheck> {
-        let status = CheckStatus::parse(&object.text("Status")?);
-        let commands = [object.texts("Args")?, object.texts("ScriptArgs")?];
-        let command = commands.into_iter().find(|command| !command.is_empty()).unwrap_or_default();
-        let kinds = UNSERVED.into_iter().chain(check::UNSERVED);
-        let unserved: Vec<_> = kinds.filter(|(name, _)| object.take(name).is_some()).collect();
-        let mut fields =
-            check::fields(object, if command.is_empty() { check::TIMEOUT_MILLIS } else { COMMAND_MILLIS })?;
-        // Consul 1.7.3 takes any word here.
-        fields.set_status(status.unwrap_or(CheckStatus::Critical));
-        Ok(GivenCheck { fields, command, unserved: unserved.first().map(|(name, why)| format!("{name}: {why}")) })
-    }
-
-    /// Returns the reason why the check cannot run, if any.
-    fn validate(&self) -> Parsed<()> {
-        let GivenCheck { fields, command, unserved } = self;
-        let has_other_kind = [&fields.http, &fields.tcp, &fields.grpc].iter().any(|target| !target.is_empty())
-            || fields.ttl_millis > 0
-            || fields.is_alias();
-        match unserved {
-            Some(why) => Err(why.clone()),
-            None if command.is_empty() => check::validate(fields),
-            None if has_other_kind || fields.interval_millis == 0 => {
-                Err("a check with args needs an interval, and has no other kind".to_owned())
-            }
-            None => in_field("args", check_command(command)),
-        }
-    }
-
-    fn into_definition(self, context: FileContext<'_>) -> CheckDefinition {
-        // No reload would bring back a removed instance whose file has not changed.
-        let mut check = CheckDefinition { remove_after: None, ..(context.check)(&self.fields) };
-        // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
-        // The agent itself saves the status of a TTL check.
-        check.saved.status.take_if(|status| *status == CheckStatus::Critical && self.fields.ttl_millis == 0);
-        if let Err(why) = self.validate() {
-            return check.unserved(&why);
-        }
-        if self.fields.is_alias() {
-            let (node, instance) = (self.fields.alias_node, self.fields.alias_service);
-            check.kind = match node.is_empty() || node.eq_ignore_ascii_case(context.node) {
-                true => CheckKind::Alias { instance, token: None, readable: None },
-                false => CheckKind::RemoteAlias { node, instance, token: None },
-            };
-        }
-        if let CheckKind::Probe(probe) = &mut check.kind
-            && !self.command.is_empty()
-        {
-            probe.probe = Probe::Command(self.command);
-        }
-        check
-    }
+/// Reads a check of the node with this name. One that cannot run is [`CheckKind::Unserved`].
+fn read_check(object: &mut Object<'_>, node: &str) -> Parsed<CheckDefinition> {
+    // Consul 1.7.3 takes any word here.
+    let status = CheckStatus::parse(&object.text("Status")?).unwrap_or(CheckStatus::Critical);
+    let commands = [object.texts("Args")?, object.texts("ScriptArgs")?];
+    let command = commands.into_iter().find(|command| !command.is_empty()).unwrap_or_default();
+    let kinds = UNSERVED.into_iter().chain(check::UNSERVED);
+    let unserved: Vec<_> = kinds.filter(|(name, _)| object.take(name).is_some()).collect();
+    // No reload would bring back a removed instance whose file has not changed.
+    let mut check = CheckDefinition { remove_after: None, ..check::fields(object, command)? };
+    check.kind = match unserved.first() {
+        Some((name, why)) => CheckKind::Unserved(format!("{name}: {why}")),
+        None => check.kind.on_node(node, None),
+    };
+    // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
+    // The agent itself saves the status of a TTL check.
+    check.saved.status = (status != CheckStatus::Critical || check.ttl().is_some()).then_some(status);
+    Ok(check)
 }
 
 /// Converts the fields of the object that has this normalized name.

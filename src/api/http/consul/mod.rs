@@ -28,7 +28,7 @@ use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::Msg;
 
 pub(crate) use self::catalog::read_registration;
-pub(crate) use self::file::{FileContext, owners_of_lone_checks, read_file, service_bodies};
+pub(crate) use self::file::{owners_of_lone_checks, read_file, service_bodies};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,7 @@ use crate::base::service::{
     CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, in_field,
     parse_address_or_host,
 };
+use crate::wire::body::registration::formats::registered_check_of;
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
 use super::check;
@@ -78,6 +80,10 @@ impl<'a> Object<'a> {
         self.get(name, "a string")
     }
 
+    pub(super) fn flag(&mut self, name: &str) -> Parsed<bool> {
+        self.get(name, "true or false")
+    }
+
     /// Returns a list of strings, in which null is an empty one, as in Go.
     pub(super) fn texts(&mut self, name: &str) -> Parsed<Vec<String>> {
         let items: Vec<Option<String>> = self.get(name, "a list of strings")?;
@@ -90,12 +96,14 @@ impl<'a> Object<'a> {
         Ok(pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
     }
 
-    /// Returns a duration in milliseconds within its bounds, or 0 if it is absent.
-    pub(super) fn millis(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<u64> {
+    /// Returns a duration within its bounds in milliseconds, unless it is absent.
+    pub(super) fn duration(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<Option<Duration>> {
         let nanos = |value: &Value| value.as_str().map_or_else(|| value.as_f64().map(|it| it as i64), go_duration);
         match self.take(name).map_or(Some(0), nanos) {
-            Some(0) => Ok(0),
-            Some(nanos @ 1..) => Ok((nanos.unsigned_abs() / 1_000_000).clamp(*bounds.start(), *bounds.end())),
+            Some(0) => Ok(None),
+            Some(nanos @ 1..) => Ok(Some(Duration::from_millis(
+                (nanos.unsigned_abs() / 1_000_000).clamp(*bounds.start(), *bounds.end()),
+            ))),
             _ => Err(format!("{name} is an invalid duration: write a positive one such as \"10s\", or nanoseconds")),
         }
     }
@@ -180,8 +188,7 @@ pub(super) fn refuse_mesh(object: &mut Object<'_>) -> Parsed<()> {
 /// Reads `Weights`, `TaggedAddresses` and `EnableTagOverride`.
 pub(super) fn extras(object: &mut Object<'_>) -> Parsed<Extras> {
     const NUMBER: &str = "a number from 0 to 65535";
-    let mut extras =
-        Extras { enables_tag_override: object.get("EnableTagOverride", "true or false")?, ..Extras::default() };
+    let mut extras = Extras { enables_tag_override: object.flag("EnableTagOverride")?, ..Extras::default() };
     if let Some(value) = object.take("Weights").filter(|value| !is_absent(value)) {
         let read = |it: &mut Object<'_>| Ok([it.get("Passing", NUMBER)?, it.get("Warning", NUMBER)?]);
         extras.weights = match in_field("Weights", Object::read(value, "the value", read))? {
@@ -212,7 +219,7 @@ fn checks(object: &mut Object<'_>, service_id: &str) -> Parsed<Vec<RegisteredChe
             check.id = format!("service:{service_id}{suffix}");
         }
         checks.retain(|earlier| earlier.id != check.id);
-        checks.push(check);
+        checks.push(registered_check_of(&check));
     }
     Ok(checks)
 }

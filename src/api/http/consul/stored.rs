@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use crate::base::service::{NODE_MAINTENANCE, OUTPUT_BYTES_MAX, SERVICE_MAINTENANCE};
+use crate::wire::body::registration::formats::registered_check_of;
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
 use super::check;
@@ -43,5 +44,5 @@ pub(crate) fn stored_check(file: &Value) -> Parsed<StoredCheck> {
     fields.retain(|name, _| !["Status", "ProxyHTTP", "ProxyGRPC"].contains(&name.as_str()));
     fields.extend(["CheckID", "Name", "Notes"].map(|name| (name.to_owned(), text(name).into())));
     let mut read = Object::read(&fields.into(), "a check", check::read)?;
-    check::name_lone(text("ServiceID"), &mut read).map(|()| StoredCheck::Check(Box::new(read)))
+    check::name_lone(text("ServiceID"), &mut read).map(|()| StoredCheck::Check(Box::new(registered_check_of(&read))))
 }

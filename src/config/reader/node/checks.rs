@@ -74,7 +74,7 @@ impl Reader {
         }
         let http = self.field(table, "http", |value| {
             let url = text(value)?;
-            CheckUrl::parse(url).map(|_| Probe::Http(url.to_owned())).map_err(str::to_owned)
+            CheckUrl::parse(url).map(|_| Probe::Http(url.to_owned(), Box::default())).map_err(str::to_owned)
         });
         let tcp = self.field(table, "tcp", |value| {
             let target = text(value)?;

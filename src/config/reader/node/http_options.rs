@@ -27,7 +27,7 @@ impl Reader {
             Some(true) if ca_file.is_some() => Err("contradicts tls_ca_file: keep one".to_owned()),
             flag => flag.ok_or_else(|| wrong_type(Kind::Flag, value.type_str())),
         }) == Some(true);
-        let (is_http, is_plain) = (matches!(probe, Probe::Http(_)), probe.trust().is_none());
+        let (is_http, is_plain) = (matches!(probe, Probe::Http(..)), probe.trust().is_none());
         for (key, is_in_vain, scheme) in [
             ("headers", !is_http && !headers.is_empty(), "http"),
             ("tls_server_name", is_plain && server_name.is_some(), "https"),
@@ -41,7 +41,7 @@ impl Reader {
         let trust = if skips { Trust::Any } else { ca_file.unwrap_or_default() };
         let options = HttpOptions { headers, server_name, trust, ..HttpOptions::default() };
         match probe {
-            Probe::Http(url) if options != HttpOptions::default() => Probe::HttpWith(url, Box::new(options)),
+            Probe::Http(url, _) => Probe::Http(url, Box::new(options)),
             plain => plain,
         }
     }

@@ -13,7 +13,7 @@ use rustls::ClientConfig;
 use super::exchange::Exchange;
 use super::verdict::Verdict;
 use crate::base::host::Host;
-use crate::base::service::{HttpOptions, Probe};
+use crate::base::service::Probe;
 use crate::base::time::format_duration;
 use crate::edge::net::socket::connected_peer;
 use crate::edge::workers::resolver::Resolver;
@@ -72,8 +72,7 @@ impl Attempt {
                 let peer = host_and_port(address)?;
                 (Some(Exchange::grpc(&peer, service, options.as_deref(), tls)?), peer)
             }
-            Probe::Http(url) => Exchange::http(url, &HttpOptions::default(), tls).map(|(it, to)| (Some(it), to))?,
-            Probe::HttpWith(url, options) => Exchange::http(url, options, tls).map(|(it, to)| (Some(it), to))?,
+            Probe::Http(url, options) => Exchange::http(url, options, tls).map(|(it, to)| (Some(it), to))?,
         };
         Ok(Attempt {
             ticket,

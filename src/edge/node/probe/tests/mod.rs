@@ -41,7 +41,8 @@ impl Rig {
 
     /// Runs a probe of a URL or an address, and returns `passes` or the reason. No other probe may end meanwhile.
     fn run(&self, target: &str, timeout: Duration) -> String {
-        let probe = if target.contains("://") { Probe::Http(target.into()) } else { Probe::Tcp(target.into()) };
+        let probe =
+            if target.contains("://") { Probe::Http(target.into(), Box::default()) } else { Probe::Tcp(target.into()) };
         self.prober.probe(0, probe, timeout, None).unwrap();
         self.result()
     }
@@ -184,7 +185,7 @@ fn stalled_probes_delay_no_other() {
     let address = silent.local_addr().unwrap();
     for ticket in 1..=256 {
         let url = if ticket % 8 == 0 { format!("http://slow{ticket}") } else { format!("http://{address}") };
-        rig.prober.probe(ticket, Probe::Http(url), LONG, None).unwrap();
+        rig.prober.probe(ticket, Probe::Http(url, Box::default()), LONG, None).unwrap();
     }
     assert_eq!(rig.run(&format!("two:{}", serve(drop)), LONG), "passes");
     let short = Duration::from_millis(50);

@@ -15,7 +15,7 @@ impl Rig {
     }
 
     fn http(&self, url: &str, options: HttpOptions) -> String {
-        self.registered(Probe::HttpWith(url.to_owned(), Box::new(options)), LONG)
+        self.registered(Probe::Http(url.to_owned(), Box::new(options)), LONG)
     }
 }
 
@@ -189,7 +189,7 @@ fn redirects_are_limited_in_number_and_share_the_timeout() {
             let _ = stream.write_all(redirect(302, "/").as_bytes());
         }
     });
-    let probe = Probe::HttpWith(url, Box::new(options("", "")));
+    let probe = Probe::Http(url, Box::new(options("", "")));
     assert_eq!(rig.registered(probe, Duration::from_millis(300)), "no answer within 300ms");
 }
 
@@ -233,7 +233,7 @@ fn probes_that_have_reported_do_not_pile_up() {
     let (rig, site) = (Rig::new(), Site::new());
     let mut streams = Vec::new();
     for _ in 0..=DRAINING_MAX {
-        rig.prober.probe(0, Probe::Http(format!("http://{}", site.address)), LONG, None).unwrap();
+        rig.prober.probe(0, Probe::Http(format!("http://{}", site.address), Box::default()), LONG, None).unwrap();
         let mut stream = site.listener.accept().unwrap().0;
         read_request(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();

@@ -7,12 +7,13 @@ use crate::base::secret::Token;
 use crate::base::service::{
     Check, CheckDefinition, CheckKind, CheckStatus, Definition, HttpOptions, Probe, Program, SavedResult, Source, Trust,
 };
-use crate::wire::body::registration::{RegisteredCheck, Registration};
+
+use super::{RegisteredCheck, Registration};
 
 /// Stands for the node in a stored alias, since its name may change.
-pub(super) const OWN_NODE: &str = ".";
+const OWN_NODE: &str = ".";
 
-pub(super) fn definition_of(registration: &Registration) -> Definition {
+pub(crate) fn definition_of(registration: &Registration) -> Definition {
     let Registration { id, name, address, extras, port, tags, meta, checks, namespace, token, accessor, .. } =
         registration.clone();
     let has_default_token = registration.has_default_token;
@@ -31,35 +32,12 @@ pub(super) fn definition_of(registration: &Registration) -> Definition {
     }
 }
 
-fn is_remote_alias(check: &RegisteredCheck) -> bool {
-    !["", OWN_NODE].contains(&&*check.alias_node)
-}
-
 /// Whether a local alias was stored without a record of who registered it.
-pub(super) fn lacks_caller(check: &RegisteredCheck) -> bool {
-    check.is_alias() && !is_remote_alias(check) && check.alias_token.is_empty() && !check.alias_is_anonymous
+pub(crate) fn lacks_caller(check: &RegisteredCheck) -> bool {
+    matches!(kind_of(check), CheckKind::Alias { .. }) && check.alias_token.is_empty() && !check.alias_is_anonymous
 }
 
-pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
-    let kind = match check.ttl_millis {
-        0 if is_remote_alias(check) => {
-            let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
-            CheckKind::RemoteAlias { node, instance, token: Some(Token(check.alias_token.clone())) }
-        }
-        0 if check.is_alias() => CheckKind::Alias {
-            instance: check.alias_service.clone(),
-            readable: check.alias_readable.clone(),
-            token: Some(Token(check.alias_token.clone())),
-        },
-        0 => CheckKind::Probe(Check {
-            probe: probe_of(check),
-            interval: Duration::from_millis(check.interval_millis),
-            timeout: Duration::from_millis(check.timeout_millis),
-            failures: check.failures,
-            successes: check.successes,
-        }),
-        millis => CheckKind::Ttl(Duration::from_millis(millis)),
-    };
+pub(crate) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let status = match (check.is_passing, check.is_warning) {
         (false, _) => CheckStatus::Critical,
         (true, true) => CheckStatus::Warning,
@@ -69,7 +47,7 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
         id: check.id.clone(),
         name: check.name.clone(),
         notes: check.notes.clone(),
-        kind,
+        kind: kind_of(check),
         failures_before_warning: check.failures_before_warning,
         remove_after: (check.remove_after_millis > 0).then(|| Duration::from_millis(check.remove_after_millis)),
         saved: SavedResult { status: Some(status), output: check.output.clone(), renewed_at: check.renewed_at },
@@ -77,26 +55,42 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     }
 }
 
-fn probe_of(check: &RegisteredCheck) -> Probe {
-    let options = Box::new(HttpOptions {
-        headers: check.header_list(),
-        server_name: Host::parse(&check.tls_server_name),
-        trust: if check.tls_skip_verify { Trust::Any } else { Trust::System },
-        method: check.method.clone(),
-        body: check.body.clone(),
-        follows_redirects: !check.disables_redirects,
-        warns: true,
-    });
-    match (&*check.http, &*check.grpc) {
-        ("", "") if check.tcp_uses_tls => Probe::Tls(check.tcp.clone(), options),
-        ("", "") => Probe::Tcp(check.tcp.clone()),
-        ("", target) => Probe::Grpc(target.to_owned(), check.grpc_uses_tls.then_some(options)),
-        (url, _) => Probe::HttpWith(url.to_owned(), options),
-    }
+fn kind_of(check: &RegisteredCheck) -> CheckKind {
+    let options = || {
+        let pairs = check.headers.iter().flat_map(|(name, all)| all.iter().map(move |value| (name, value)));
+        Box::new(HttpOptions {
+            headers: pairs.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            server_name: Host::parse(&check.tls_server_name),
+            trust: if check.tls_skip_verify { Trust::Any } else { Trust::System },
+            method: check.method.clone(),
+            body: check.body.clone(),
+            follows_redirects: !check.disables_redirects,
+            warns: true,
+        })
+    };
+    let RegisteredCheck { alias_node: node, alias_service: instance, http, grpc, tcp, .. } = check;
+    let token = || Some(Token(check.alias_token.clone()));
+    let probe = match check.ttl_millis {
+        millis @ 1.. => return CheckKind::Ttl(Duration::from_millis(millis)),
+        _ if !node.is_empty() && node != OWN_NODE => {
+            return CheckKind::RemoteAlias { node: node.clone(), instance: instance.clone(), token: token() };
+        }
+        _ if !node.is_empty() || !instance.is_empty() => {
+            let readable = check.alias_readable.clone();
+            return CheckKind::Alias { instance: instance.clone(), token: token(), readable };
+        }
+        _ if !http.is_empty() => Probe::Http(http.clone(), options()),
+        _ if !grpc.is_empty() => Probe::Grpc(grpc.clone(), check.grpc_uses_tls.then(options)),
+        _ if !tcp.is_empty() && check.tcp_uses_tls => Probe::Tls(tcp.clone(), options()),
+        _ if !tcp.is_empty() => Probe::Tcp(tcp.clone()),
+        _ => return CheckKind::Unserved("the stored check is of an unknown kind; register it again".to_owned()),
+    };
+    let [interval, timeout] = [check.interval_millis, check.timeout_millis].map(Duration::from_millis);
+    CheckKind::Probe(Check { probe, interval, timeout, failures: check.failures, successes: check.successes })
 }
 
 /// Returns `None` for a configured instance.
-pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
+pub(crate) fn registration_of(definition: &Definition) -> Option<Registration> {
     let Program { id, extras, meta, token, accessor, has_default_token } = definition.program()?.clone();
     let reason = |check: &CheckDefinition| match &check.kind {
         CheckKind::Maintenance(reason) => Some(reason.clone()),
@@ -121,55 +115,53 @@ pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
     })
 }
 
-fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+pub(crate) fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     let mut check = RegisteredCheck {
         id: definition.id.clone(),
         name: definition.name.clone(),
         notes: definition.notes.clone(),
-        alias_service: definition.alias().unwrap_or_default().to_owned(),
-        alias_node: if definition.alias() == Some("") { OWN_NODE.to_owned() } else { String::new() },
         failures_before_warning: definition.failures_before_warning,
-        ttl_millis: definition.ttl().map_or(0, millis),
         remove_after_millis: definition.remove_after.map_or(0, millis),
         output: definition.saved.output.clone(),
         renewed_at: definition.saved.renewed_at,
         registrant: definition.registrant.clone(),
         ..RegisteredCheck::default()
     };
-    if let CheckKind::RemoteAlias { node, instance, .. } = definition.kind.clone() {
-        (check.alias_node, check.alias_service) = (node, instance);
-    }
-    if let CheckKind::Alias { token: Some(token), .. } | CheckKind::RemoteAlias { token: Some(token), .. } =
-        &definition.kind
-    {
-        check.set_alias_token(&token.0);
-    }
-    if let CheckKind::Alias { readable, .. } = &definition.kind {
-        check.alias_readable.clone_from(readable);
-    }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
-    let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {
-        return check;
-    };
+    match definition.kind.clone() {
+        CheckKind::Probe(probe) => set_probe(&mut check, probe),
+        CheckKind::Ttl(ttl) => check.ttl_millis = millis(ttl),
+        CheckKind::Alias { instance, token, readable } => {
+            let node = if instance.is_empty() { OWN_NODE } else { "" };
+            (check.alias_node, check.alias_service, check.alias_readable) = (node.to_owned(), instance, readable);
+            token.inspect(|token| check.set_alias_token(&token.0));
+        }
+        CheckKind::RemoteAlias { node, instance, token } => {
+            (check.alias_node, check.alias_service) = (node, instance);
+            token.inspect(|token| check.set_alias_token(&token.0));
+        }
+        // A maintenance is a field of the registration, and no program can register a check that does not run.
+        CheckKind::Maintenance(_) | CheckKind::Unserved(_) => {}
+    }
+    check
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn set_probe(check: &mut RegisteredCheck, Check { probe, interval, timeout, failures, successes }: Check) {
     (check.interval_millis, check.timeout_millis) = (millis(interval), millis(timeout));
     (check.failures, check.successes) = (failures, successes);
-    let (target, field, options) = match probe {
-        Probe::Tcp(target) => (target, &mut check.tcp, None),
-        Probe::Tls(target, options) => {
-            check.tcp_uses_tls = true;
-            (target, &mut check.tcp, Some(options))
-        }
-        Probe::Http(url) => (url, &mut check.http, None),
-        Probe::HttpWith(url, options) => (url, &mut check.http, Some(options)),
+    let mut options = None;
+    match probe {
+        Probe::Tcp(target) => check.tcp = target,
+        Probe::Tls(target, given) => (check.tcp, check.tcp_uses_tls, options) = (target, true, Some(given)),
+        Probe::Http(url, given) => (check.http, options) = (url, Some(given)),
+        Probe::Grpc(target, given) => (check.grpc, check.grpc_uses_tls, options) = (target, given.is_some(), given),
         // No program can register a command, so the format has none.
-        Probe::Command(_) => return check,
-        Probe::Grpc(target, options) => {
-            check.grpc_uses_tls = options.is_some();
-            (target, &mut check.grpc, options)
-        }
-    };
-    *field = target;
+        Probe::Command(_) => {}
+    }
     if let Some(options) = options {
         let HttpOptions { headers, server_name, trust, method, body, follows_redirects, warns: _ } = *options;
         (check.method, check.body, check.disables_redirects) = (method, body, !follows_redirects);
@@ -179,13 +171,18 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
             check.headers.entry(name).or_default().push(value);
         }
     }
-    check
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::service::Extras;
+
+    #[test]
+    fn a_stored_check_without_a_known_kind_is_not_probed() {
+        let stored = serde_json::from_str(r#"{"id": "c", "udp": "a:1", "interval_millis": 1000}"#).unwrap();
+        assert!(matches!(check_of(&stored).kind, CheckKind::Unserved(_)));
+    }
 
     #[test]
     fn a_registration_survives_the_conversion() {

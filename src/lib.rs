@@ -141,6 +141,7 @@
 /// - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
 /// - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.
 /// - A JSON field that the route's shape lacks is dropped, and a new error without `coded` becomes HTTP status 500.
+/// - An error on which anything is decided states its `ErrorKind` where it is made. No code reads it from the text.
 /// - An event topic needs a permission in `api/event.rs`, and a filtered list a row in `api/tests/permissions.rs`.
 ///
 /// A reply with more than an index needs a variant of [`Finish`](api::outcome::Finish). Methods and paths that Nomad

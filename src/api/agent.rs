@@ -35,7 +35,9 @@ pub(super) fn monitor(request: &Call<'_, AgentMonitor>, state: &State, ctx: &Ctx
     if !args.node_id.is_empty() {
         return match agent_node(&args.node_id, state) {
             Ok(node) => StreamOutcome::ToNode(call(node, request, with_status(404, NO_PATH))),
-            Err(HandlerError::Text(_, text)) => StreamOutcome::Refuse(stream_error(request.method, &text)),
+            Err(HandlerError::Text(code, text)) => {
+                StreamOutcome::Refuse(stream_error(request.method, &text), code.kind)
+            }
             Err(HandlerError::Arguments(error)) => no(500, &error.to_string()),
         };
     }

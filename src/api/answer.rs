@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::VERSION;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
-use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::methods::{RpcMethod, Unary};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
@@ -38,7 +38,7 @@ const ERROR_BYTES_MAX: usize = 16 * 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum HandlerError {
     /// The method's own error; the stream stays usable.
-    Text(ErrorKind, Cow<'static, str>),
+    Text(ErrorCode, Cow<'static, str>),
     /// The arguments could not be read; the stream is closed after the answer.
     Arguments(DecodeError),
 }
@@ -46,12 +46,17 @@ pub(super) enum HandlerError {
 impl HandlerError {
     /// Returns an error with a constant text.
     pub(super) const fn fixed(kind: ErrorKind, text: &'static str) -> HandlerError {
-        HandlerError::Text(kind, Cow::Borrowed(text))
+        HandlerError::Text(ErrorCode { class: Class::Refused, kind }, Cow::Borrowed(text))
     }
 
     /// Returns an error of a particular kind. A plain text converts to [`ErrorKind::Other`].
     pub(super) fn new(kind: ErrorKind, text: impl fmt::Display) -> HandlerError {
-        HandlerError::Text(kind, text.to_string().into())
+        HandlerError::Text(ErrorCode { class: Class::Refused, kind }, text.to_string().into())
+    }
+
+    /// Returns an error that is no refusal.
+    pub(super) fn of_class(class: Class, text: impl fmt::Display) -> HandlerError {
+        HandlerError::Text(ErrorCode { class, kind: ErrorKind::Other }, text.to_string().into())
     }
 }
 
@@ -63,7 +68,7 @@ impl From<DecodeError> for HandlerError {
 
 impl From<String> for HandlerError {
     fn from(text: String) -> HandlerError {
-        HandlerError::Text(ErrorKind::Other, text.into())
+        HandlerError::Text(ErrorCode { class: Class::Refused, kind: ErrorKind::Other }, text.into())
     }
 }
 
@@ -80,10 +85,11 @@ pub(super) type HandlerResult = Result<Outcome, HandlerError>;
 pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
     Outcome::Reply(match answer {
         Ok(outcome) => return outcome,
-        Err(HandlerError::Text(kind, text)) if text.len() > ERROR_BYTES_MAX => {
-            Reply::error(kind, format!("{}...", text.split_at(text.floor_char_boundary(ERROR_BYTES_MAX)).0))
+        Err(HandlerError::Text(ErrorCode { class, kind }, text)) => {
+            let (start, rest) = text.split_at(text.floor_char_boundary(ERROR_BYTES_MAX));
+            let text = if rest.is_empty() { text.into_owned() } else { format!("{start}...") };
+            Reply { class: Some(class), ..Reply::error(kind, text) }
         }
-        Err(HandlerError::Text(kind, text)) => Reply::error(kind, text),
         Err(HandlerError::Arguments(error)) => Reply::of(ReplyResult::BadArguments(error.to_string())),
     })
 }
@@ -151,7 +157,8 @@ pub(super) fn malformed(text: impl fmt::Display) -> HandlerError {
 
 /// An error that the state has returned or stored, which keeps only its text.
 pub(super) fn stored(text: &str) -> HandlerError {
-    HandlerError::new(ErrorKind::of_own(text), text)
+    let code = ErrorCode { class: Class::of_handler(text), kind: ErrorKind::of_stored(text) };
+    HandlerError::Text(code, text.to_owned().into())
 }
 
 /// An error with an HTTP status in its text.

@@ -99,6 +99,6 @@ mod tests {
     fn a_list_that_only_a_snapshot_crowds_out_is_a_refusal_to_retry() {
         let ctx = Ctx { memory_bytes: 512 << 20, taken_bytes: 384 << 20, ..World::new().ctx };
         let refusal = ListLimit::new().check(20 << 20, &State::new(), &ctx);
-        assert!(matches!(refusal, Err(HandlerError::Text(ErrorKind::OverBudget, _))));
+        assert!(matches!(refusal, Err(HandlerError::Text(code, _)) if code.kind == ErrorKind::OverBudget));
     }
 }

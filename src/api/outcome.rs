@@ -107,12 +107,14 @@ pub struct Reply {
     pub effects: Vec<Effect>,
     /// The kind of the error, if the result is one.
     pub kind: ErrorKind,
+    /// Its class; `None` is a refusal.
+    pub class: Option<Class>,
 }
 
 impl Reply {
     /// Returns a reply with a body, or with an error of no particular kind.
     pub(crate) fn of(result: ReplyResult) -> Reply {
-        Reply { result, effects: Vec::new(), kind: ErrorKind::Other }
+        Reply { result, effects: Vec::new(), kind: ErrorKind::Other, class: None }
     }
 
     /// Returns a reply with an error.
@@ -122,8 +124,7 @@ impl Reply {
 
     /// Returns the code of a handler's error.
     pub(crate) fn code(&self) -> ErrorCode {
-        let class = if let ReplyResult::Error(text) = &self.result { Class::of_handler(text) } else { Class::Refused };
-        ErrorCode { class, kind: self.kind }
+        ErrorCode { class: self.class.unwrap_or(Class::Refused), kind: self.kind }
     }
 }
 

@@ -13,6 +13,7 @@ mod fingerprint;
 
 use std::sync::Arc;
 
+use crate::api::answer::HandlerError;
 use crate::state::secret::{digest_of, is_secret};
 use crate::state::session::results::StoredResult;
 use crate::state::session::{SequenceStatus, another_write};
@@ -20,7 +21,7 @@ use crate::state::var::VarOutcome;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::session::WriteStamp;
-use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::class::{Class, OUTCOME_UNKNOWN};
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::entry::{Command, CommandTag};
 use crate::wire::methods::{self};
@@ -426,7 +427,8 @@ fn refuse_as_another(ctx: &Ctx) -> Outcome {
 
 /// Returns the error for a write that was applied but whose reply cannot be rebuilt.
 fn lost(answered: &StoredResult) -> Outcome {
-    into_outcome(Err(format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index).into()))
+    let text = format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index);
+    into_outcome(Err(HandlerError::of_class(Class::OutcomeUnknown, text)))
 }
 
 #[cfg(test)]

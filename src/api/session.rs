@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::answer::HandlerError;
 use crate::base::id::Index;
 use crate::base::time::format_duration;
 use crate::state::ApplyResult;
@@ -18,7 +19,7 @@ use crate::wire::body::session::{
     KEY_BYTES, MAX_NAME_BYTES, SessionKey, SessionListReply, SessionOpenRequest, SessionOutcomeReply, SessionReply,
     SessionStub,
 };
-use crate::wire::class::{SESSION_EXPIRED, WRONG_SESSION_KEY};
+use crate::wire::class::{Class, SESSION_EXPIRED, WRONG_SESSION_KEY};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::methods::{self, SessionClose, SessionKeepAlive, SessionList, SessionOutcome};
@@ -108,7 +109,7 @@ pub(super) fn close(request: &Call<'_, SessionClose>, state: &State, ctx: &Ctx) 
     if args.key.0.is_empty() {
         let access = access(&args.write.auth_token, state, ctx)?;
         access.require(access.acl.operator_write())?;
-        state.session(args.id).ok_or(SESSION_EXPIRED)?;
+        state.session(args.id).ok_or_else(|| HandlerError::of_class(Class::SessionExpired, SESSION_EXPIRED))?;
     } else {
         owned(args.id, &args.key, state).map_err(stored)?;
     }
@@ -121,10 +122,10 @@ pub(super) fn outcome(request: &Call<'_, SessionOutcome>, state: &State, ctx: &C
     let reply = |outcome: &str, write_index, error: String| {
         Ok(request.reply(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
     };
-    let session = match owned(args.id, &args.key, state) {
-        Err(SESSION_EXPIRED) => return reply("expired", 0, String::new()),
-        session => session.map_err(stored)?,
-    };
+    if state.session(args.id).is_none() {
+        return reply("expired", 0, String::new());
+    }
+    let session = owned(args.id, &args.key, state).map_err(stored)?;
     if args.sequence > 0 && args.sequence < session.acknowledged_below {
         return reply("acknowledged", 0, String::new());
     }

@@ -3,7 +3,7 @@
 //! Source: Nomad `nomad/structs/streaming_rpc.go`.
 
 use crate::wire::body::operator::SnapshotSaveResponse;
-use crate::wire::class::split_status;
+use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -19,7 +19,7 @@ pub(crate) fn stream_error(method: &str, text: &str) -> Vec<u8> {
 
 /// Ends a stream with an error.
 pub(super) fn refuse(method: &str, code: u16, text: &str) -> StreamOutcome {
-    StreamOutcome::Refuse(message(method, code, text))
+    StreamOutcome::Refuse(message(method, code, text), if code == 403 { ErrorKind::Denied } else { ErrorKind::Other })
 }
 
 fn message(method: &str, code: u16, text: &str) -> Vec<u8> {

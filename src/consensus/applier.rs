@@ -20,6 +20,7 @@ use crate::consensus::proposals::{PendingProposal, Proposals, resolved};
 use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
 use crate::state::secret::commands::has_secret;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::{Command, Entry};
 
 /// Approximate bytes that an entry occupies in the log in addition to its data.
@@ -204,8 +205,8 @@ impl Applier {
             let entry = Entry { time_unix_nanos, session, command };
             let data = entry.encode();
             let bytes = data.len();
-            if let Some(why) = self.refuse(bytes, taken.len(), taken_bytes) {
-                self.resolve(id, Resolution::Rejected(why));
+            if let Some((kind, why)) = self.refuse(bytes, taken.len(), taken_bytes) {
+                self.resolve(id, Resolution::Rejected(kind, why));
                 continue;
             }
             if bytes > self.limits.warn_entry_bytes {
@@ -231,11 +232,12 @@ impl Applier {
         }
     }
 
-    fn refuse(&self, bytes: usize, more: usize, more_bytes: usize) -> Option<String> {
+    fn refuse(&self, bytes: usize, more: usize, more_bytes: usize) -> Option<(ErrorKind, String)> {
         if bytes > self.limits.max_entry_bytes {
-            return Some(format!("entry of {bytes} bytes is over the limit of {}", self.limits.max_entry_bytes));
+            let why = format!("entry of {bytes} bytes is over the limit of {}", self.limits.max_entry_bytes);
+            return Some((ErrorKind::EntryTooLarge, why));
         }
-        self.waiting.refuse(bytes, more, more_bytes)
+        self.waiting.refuse(bytes, more, more_bytes).map(|why| (ErrorKind::Overloaded, why))
     }
 
     /// Resolves a stamped proposal that the engine could not append as [`Resolution::NotLeader`].

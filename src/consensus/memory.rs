@@ -18,6 +18,7 @@ use crate::consensus::{
     Replica, Resolution, SnapshotMeta,
 };
 use crate::state::State;
+use crate::wire::class::ErrorKind;
 
 /// Time that shutdown waits for proposals that the log has not acknowledged.
 const SETTLE_WAIT: Duration = Duration::from_secs(10);
@@ -115,7 +116,7 @@ impl MemoryReplica {
         match error {
             AppendError::Refused(why) => {
                 let Some(first) = self.tail.refused(ticket) else { return };
-                self.applier.withdraw(first, &Resolution::Rejected(why));
+                self.applier.withdraw(first, &Resolution::Rejected(ErrorKind::Other, why));
                 if !self.leadership.ready {
                     self.push(Vec::new());
                 }
@@ -137,7 +138,7 @@ impl MemoryReplica {
     }
 
     fn reject(&mut self, id: CallId) {
-        self.applier.resolve(id, Resolution::Rejected("no other member can be reached".to_owned()));
+        self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, "no other member can be reached".to_owned()));
     }
 
     fn fail(&mut self, why: String) {

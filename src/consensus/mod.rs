@@ -21,6 +21,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::state::events::Events;
 use crate::state::watch::Touched;
 use crate::state::{ApplyResult, State};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 
@@ -287,7 +288,7 @@ pub enum Resolution {
     /// Not applied, because this replica is not the leader.
     NotLeader,
     /// Not applied, for the given reason (`entry of N bytes is over the limit of M`).
-    Rejected(String),
+    Rejected(ErrorKind, String),
     /// Leadership was lost between append and commit, so the entry may or may not be applied.
     Unknown,
 }

@@ -94,6 +94,8 @@ pub(crate) enum OutboundResult {
         error: Arc<str>,
         /// Whether the request had been queued on a connection that was then lost.
         had_connection: bool,
+        /// Whether the server has closed its last connection before any answer.
+        is_turned_away: bool,
     },
     /// The request was not sent, because it waits, and the server's [`WaitLimits`] are reached.
     Full,
@@ -364,7 +366,8 @@ impl<P: Clone> Outbound<P> {
     }
 
     fn unsent(&mut self, ticket: Ticket, call: Call<P>, error: &str, had_connection: bool) {
-        let how = OutboundResult::Unsent { error: error.into(), had_connection };
+        let is_turned_away = !had_connection && self.pool.is_turned_away(&call.to);
+        let how = OutboundResult::Unsent { error: error.into(), had_connection, is_turned_away };
         self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to: call.to, how });
     }
 

@@ -12,7 +12,6 @@ use smallvec::SmallVec;
 use crate::base::backoff::Backoff;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
-use crate::wire::class::CLOSED_UNANSWERED;
 
 /// The error of a call that finds no room.
 pub(super) const TOO_MANY_CALLS: &str = "too many calls to this server";
@@ -55,6 +54,8 @@ struct Remote<W> {
     backoff: Backoff,
     /// End of the backoff, and the error of the last dial.
     refused: Option<(Instant, Arc<str>)>,
+    /// Whether that connection was accepted, and closed before any answer.
+    is_turned_away: bool,
 }
 
 #[derive(Debug)]
@@ -77,7 +78,8 @@ impl<W> Remote<W> {
     }
 
     /// Counts a failed dial and starts the backoff.
-    fn back_off(&mut self, now: Instant, error: &str) {
+    fn back_off(&mut self, now: Instant, error: &str, is_turned_away: bool) {
+        self.is_turned_away = is_turned_away;
         self.refused = Some((self.backoff.next_attempt(now, FIRST_BACKOFF..=MAX_BACKOFF), error.into()));
     }
 }
@@ -199,6 +201,7 @@ impl<W> Pool<W> {
             waiting: Vec::new(),
             backoff: Backoff::default(),
             refused: None,
+            is_turned_away: false,
         })
     }
 
@@ -217,8 +220,13 @@ impl<W> Pool<W> {
     pub(crate) fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         (place.dialling, place.dials_for_waits, place.redialled_at) = (false, false, None);
-        place.back_off(now, error);
+        place.back_off(now, error, false);
         std::mem::take(&mut place.waiting)
+    }
+
+    /// Whether the backoff for an address follows a connection that was accepted and never worked.
+    pub(crate) fn is_turned_away(&self, address: &str) -> bool {
+        self.remotes.get(address).is_some_and(|place| place.refused.is_some() && place.is_turned_away)
     }
 
     /// Allows the next dial at once, because the server at this address is known to be back.
@@ -243,7 +251,7 @@ impl<W> Pool<W> {
         if session.has_answered || now.since(session.since) >= PROVEN_AFTER {
             place.backoff.reset();
         } else {
-            place.back_off(now, CLOSED_UNANSWERED);
+            place.back_off(now, "connection closed before any answer", true);
         }
     }
 

@@ -4,6 +4,9 @@ use crate::api::{Access, Method};
 use crate::wire::body::query::RouteFields;
 use crate::wire::class::{NO_LEADER, NOT_READY, with_status};
 
+/// Error text for a request that must name a region and does not.
+pub(crate) const NO_REGION: &str = "missing region for target RPC";
+
 /// This server's own leadership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaderView {
@@ -43,8 +46,10 @@ pub(crate) enum Decision {
     Region,
     /// Hold the request until there is a leader, then route it again.
     Hold,
-    /// Fail the request with this error.
-    Refuse(&'static str),
+    /// Fail with [`NO_REGION`].
+    NoRegion,
+    /// Fail at once, as this server knows no leader or is not the leader.
+    NoLeader,
     /// Fail the request with `No path to region` and log it, because no server of that region is known.
     NoPathToRegion,
 }
@@ -107,7 +112,7 @@ pub(crate) fn route(access: Access, fields: &RouteFields, own_region: &str, know
         return if known.elsewhere && is_own && is_of_leader { Decision::Leader } else { Decision::AnyServer };
     }
     if fields.region.is_empty() && !matches!(access, Access::Local | Access::LocalRegion) {
-        return Decision::Refuse("missing region for target RPC");
+        return Decision::NoRegion;
     }
     if !fields.region.is_empty() && fields.region != own_region {
         // The sender's region table differs from ours, so forwarding the request again could loop.
@@ -128,7 +133,7 @@ pub(crate) fn route(access: Access, fields: &RouteFields, own_region: &str, know
     match (known.elsewhere, fields.hop) {
         (true, false) => Decision::Leader,
         // R1.73: the forwarder routes the request again, and may know the new leader by then.
-        (true, true) => Decision::Refuse(NO_LEADER),
+        (true, true) => Decision::NoLeader,
         (false, _) => Decision::Hold,
     }
 }
@@ -162,9 +167,9 @@ mod tests {
         for (access, region, stale, known, expected) in [
             (Local, "", false, NOBODY, Decision::Here),
             (Local, "mars", false, THERE, Decision::Region),
-            (Read, "", false, HERE, Decision::Refuse("missing region for target RPC")),
-            (Write, "", false, HERE, Decision::Refuse("missing region for target RPC")),
-            (AnyServer, "", true, HERE, Decision::Refuse("missing region for target RPC")),
+            (Read, "", false, HERE, Decision::NoRegion),
+            (Write, "", false, HERE, Decision::NoRegion),
+            (AnyServer, "", true, HERE, Decision::NoRegion),
             (LocalRegion, "", false, HERE, Decision::Here),
             (LocalRegion, "", false, NOBODY, Decision::Hold),
             (LocalRegion, "", false, THERE, Decision::Leader),
@@ -224,7 +229,7 @@ mod tests {
         // R1.73
         let there = RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
         let hop = RouteFields { forwarded: true, hop: true, ..fields("global", false) };
-        assert_eq!(route(Access::Write, &hop, "global", there), Decision::Refuse(NO_LEADER));
+        assert_eq!(route(Access::Write, &hop, "global", there), Decision::NoLeader);
         assert_eq!(route(Access::Write, &hop, "global", RouteStatus::default()), Decision::Hold);
         // From another region: its leader is here, but need not be this server.
         let from_afar = RouteFields { forwarded: true, ..fields("global", false) };

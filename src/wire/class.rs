@@ -60,14 +60,6 @@ pub(crate) fn says_session_is_full(text: &str) -> bool {
     rest.is_some_and(|(id, rest)| id.parse::<u64>().is_ok() && rest.contains(SESSION_FULL))
 }
 
-/// The error during the backoff after a connection that was accepted and never worked.
-pub(crate) const CLOSED_UNANSWERED: &str = "connection closed before any answer";
-
-/// Whether an error is [`CLOSED_UNANSWERED`], with any prefix.
-pub(crate) fn says_closed_unanswered(text: &str) -> bool {
-    text.ends_with(CLOSED_UNANSWERED)
-}
-
 /// Error text for state that outlived the leadership it was bound to.
 pub(crate) const STALE_BINDING: &str = "stale binding";
 
@@ -187,15 +179,15 @@ impl Class {
     pub fn of_text(text: &str) -> Class {
         let bare = without_prefixes(text);
         // An error about a request's content may end with its caller's input.
-        let may_quote = ErrorKind::of_own(text) == ErrorKind::Malformed
+        let may_quote = ErrorKind::of_stored(text) == ErrorKind::Malformed
             || matches!(split_status(without_hops(text)), Some((400 | 404, _)));
         let found =
             TEXTS.iter().find(|(known, at, _)| at.finds(known, bare) && (!may_quote || bare.starts_with(known)));
         found.map_or(Class::Refused, |(_, _, class)| *class)
     }
 
-    /// Classifies a handler's error. Apart from a few fixed texts it is a refusal, even if it quotes caller input that
-    /// looks like another error.
+    /// Classifies a handler's stored error. Apart from a few fixed texts it is a refusal, even if it quotes caller
+    /// input that looks like another error.
     pub fn of_handler(text: &str) -> Class {
         match text {
             SESSION_EXPIRED => Class::SessionExpired,

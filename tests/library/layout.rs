@@ -268,7 +268,6 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     // These phrases are not errors.
     ("base/secret.rs", "PRIVATE KEY"),
     ("wire/pem", "label"),
-    ("cli/consul/command/local.rs", "UNKNOWN_NAME"),
     ("cli/consul/command/mod.rs", "agent::FLAGS"),
     ("cli/var/", "RESTORE_AUTHOR"),
     ("cli/var/tree/import.rs", ".action != DENIED"),

@@ -12,7 +12,7 @@ use crate::wire::body::kv::{
     KvEntry, KvOperation, KvTxnError, KvTxnOutcome, KvTxnReadResponse, KvWriteResponse, MAX_KEY_BYTES, MAX_TXN_OPS,
 };
 use crate::wire::body::operator::WriteOnly;
-use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::class::{Class, OUTCOME_UNKNOWN, without_prefixes};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::methods::{KvTxn, KvTxnRead};
@@ -114,7 +114,8 @@ pub(super) fn finish(outcome: &KvResults, index: Index, ctx: &Ctx) -> HandlerRes
     let results: Option<Vec<KvEntry>> = outcome.results.iter().map(|result| entry(result, ctx).ok()).collect();
     // Any other error would tell the caller that nothing was written.
     let lost = || format!("{OUTCOME_UNKNOWN}: applied at index {index}, but the values that it read are not available");
-    let results = results.filter(|_| !outcome.is_lost).ok_or_else(lost)?;
+    let results =
+        results.filter(|_| !outcome.is_lost).ok_or_else(|| HandlerError::of_class(Class::OutcomeUnknown, lost()))?;
     let bare = |error: &KvTxnError| KvTxnError { what: without_prefixes(&error.what).to_owned(), ..*error };
     let errors: Vec<KvTxnError> = outcome.errors.iter().map(bare).collect();
     let outcome = KvTxnOutcome { results, error: errors.first().cloned() };

@@ -9,7 +9,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
-use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
+use crate::wire::class::{Class, ErrorKind, HEARTBEAT_NOT_RESET};
 use crate::wire::entry::Command;
 use crate::wire::methods::NodeUpdateStatus;
 
@@ -129,7 +129,7 @@ pub(super) fn agent_reply(
     reply.meta.index = index.0;
     if node.status != NodeStatus::Down {
         if !ctx.is_leader {
-            return Err(HEARTBEAT_NOT_RESET.into());
+            return Err(HandlerError::of_class(Class::LeadershipLost, HEARTBEAT_NOT_RESET));
         }
         effects.push(Effect::ResetHeartbeat(node.id.clone()));
         reply.heartbeat_ttl = nanos(ctx.heartbeat_ttl);

@@ -152,12 +152,12 @@ pub(in crate::api) fn check_served_here(region: &str, allow_stale: bool, ctx: &C
 
 /// Ends the stream with an error. One without a status gets 403 if it is a denial, and 500 otherwise.
 pub(in crate::api) fn refuse(failure: &HandlerError) -> StreamOutcome {
-    let (status, text) = match failure {
-        HandlerError::Text(kind, text) => (if *kind == ErrorKind::Denied { 403 } else { 500 }, text.to_string()),
-        HandlerError::Arguments(error) => (500, error.to_string()),
+    let (kind, text) = match failure {
+        HandlerError::Text(code, text) => (code.kind, text.to_string()),
+        HandlerError::Arguments(error) => (ErrorKind::Other, error.to_string()),
     };
-    let (status, text) = split_status(&text).unwrap_or((status, &text));
-    StreamOutcome::Refuse(response(status, text))
+    let (status, text) = split_status(&text).unwrap_or((if kind == ErrorKind::Denied { 403 } else { 500 }, &text));
+    StreamOutcome::Refuse(response(status, text), kind)
 }
 
 /// Encodes the message that reports a successful restore and its index.

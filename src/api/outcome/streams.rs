@@ -8,6 +8,7 @@ use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
 use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
+use crate::wire::class::ErrorKind;
 
 use super::ToNode;
 
@@ -15,7 +16,7 @@ use super::ToNode;
 #[derive(Clone, Debug, PartialEq)]
 pub enum StreamOutcome {
     /// Send one message with an error and close. The bytes are the whole message.
-    Refuse(Vec<u8>),
+    Refuse(Vec<u8>, ErrorKind),
     /// Event.Stream.
     Events(EventFilter),
     /// Agent.Monitor of this server.

@@ -186,7 +186,7 @@ impl World {
                     ReplyResult::Body(bytes) => CallResult::Body(bytes.to_vec()),
                     ReplyResult::Error(text) => {
                         // Agents decide by these kinds, and do not read the text of a server that sends one.
-                        if let kind @ (ErrorKind::NodeNotFound | ErrorKind::NodeHeld) = ErrorKind::of_own(&text) {
+                        if let kind @ (ErrorKind::NodeNotFound | ErrorKind::NodeHeld) = ErrorKind::of_stored(&text) {
                             assert_eq!(reply.kind, kind, "{text}");
                         }
                         CallResult::Error(text)

@@ -9,6 +9,7 @@ use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringListResponse, Keyr
 use crate::wire::body::operator::*;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::search::{SearchRequest, SearchResponse};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::key::RootKey;
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::{Bytes, Decoder, SharedBytes};
@@ -205,7 +206,7 @@ fn a_saved_snapshot_is_one_message_and_an_archive() {
     assert_eq!(again.digest(), world.state.digest());
 
     let refused = |outcome: StreamOutcome| {
-        let StreamOutcome::Refuse(bytes) = outcome else { panic!("{outcome:?}") };
+        let StreamOutcome::Refuse(bytes, _) = outcome else { panic!("{outcome:?}") };
         let reply = SnapshotSaveResponse::decode(&mut Decoder::new(&bytes)).unwrap();
         (reply.error_code, reply.error_msg)
     };
@@ -334,7 +335,7 @@ fn each_operator_method_requires_its_permission() {
             let body = map(&[("AuthToken", text(&token)), ("KeyID", text("a")), ("Region", text("global"))]);
             if method.starts_with("Operator.Snapshot") {
                 let denied = stream_error::response(403, "Permission denied");
-                return world.stream(method, &body) != StreamOutcome::Refuse(denied);
+                return world.stream(method, &body) != StreamOutcome::Refuse(denied, ErrorKind::Denied);
             }
             let before = world.written.len();
             let denied =

@@ -286,7 +286,7 @@ fn streams_are_refused_without_permission() {
             let mut fields = arguments_of(known.name);
             fields.extend([("AuthToken", text(token)), ("Region", text("global"))]);
             let outcome = world.stream(known.name, &map(&fields));
-            let denied = matches!(&outcome, outcome::StreamOutcome::Refuse(bytes)
+            let denied = matches!(&outcome, outcome::StreamOutcome::Refuse(bytes, _)
                 if String::from_utf8_lossy(bytes).contains(DENIED));
             assert_eq!(denied, !allowed, "{} {token}: {outcome:?}", known.name);
         }

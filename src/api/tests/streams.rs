@@ -3,11 +3,12 @@
 use super::super::outcome::{EventFilter, MonitorOptions, StreamOutcome};
 use super::*;
 use crate::state::events::Event;
+use crate::wire::class::ErrorKind;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper};
 
 #[track_caller]
 fn refused(outcome: StreamOutcome) -> (String, Option<i64>) {
-    let StreamOutcome::Refuse(bytes) = outcome else { panic!("{outcome:?}") };
+    let StreamOutcome::Refuse(bytes, _) = outcome else { panic!("{outcome:?}") };
     let error = StreamErrWrapper::from_bytes(&bytes).unwrap().error.unwrap();
     (error.message, error.code)
 }
@@ -60,7 +61,7 @@ fn monitors_are_of_this_server_or_of_a_node() {
     let StreamOutcome::ToNode(call) = ask("debug", NODE, "", "") else { panic!() };
     assert_eq!((&*call.node_id, call.method.as_str()), (NODE, "Agent.Monitor"));
     assert_eq!(
-        refused(StreamOutcome::Refuse(stream_error("Agent.Monitor", &call.no_path))),
+        refused(StreamOutcome::Refuse(stream_error("Agent.Monitor", &call.no_path), ErrorKind::NoPathToNode)),
         ("No path to node".into(), Some(404))
     );
 }
@@ -126,7 +127,7 @@ fn subscriptions_are_read() {
     assert_eq!((requested.topics.len(), requested.index, requested.namespace.as_str()), (2, -1, "*"));
 
     let refused = |body: &[u8]| match world.stream("Event.Stream", body) {
-        StreamOutcome::Refuse(bytes) => EventStreamWrapper::from_bytes(&bytes).unwrap().error.unwrap(),
+        StreamOutcome::Refuse(bytes, _) => EventStreamWrapper::from_bytes(&bytes).unwrap().error.unwrap(),
         other => panic!("{other:?}"),
     };
     assert_eq!(refused(&map(&[("Region", text("mars"))])).message, "No path to region");

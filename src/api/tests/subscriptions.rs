@@ -17,7 +17,7 @@ fn subscribe(
     let fields = [("AuthToken", text(token)), ("Namespace", text(namespace)), ("Topics", map(&topics))];
     match world.stream("Event.Stream", &map(&fields)) {
         StreamOutcome::Events(filter) => Ok(filter),
-        StreamOutcome::Refuse(bytes) => {
+        StreamOutcome::Refuse(bytes, _) => {
             let error = EventStreamWrapper::from_bytes(&bytes).unwrap().error.unwrap();
             Err((error.message, error.code))
         }

@@ -289,7 +289,8 @@ fn streams_are_refused_and_opened_as_recorded() {
         ("Event.Stream", vector!("streaming_event_error")),
     ] {
         let (argument, message) = streamed(vector);
-        assert_eq!(world.stream(method, &argument), StreamOutcome::Refuse(message), "{method}");
+        let outcome = world.stream(method, &argument);
+        assert!(matches!(outcome, StreamOutcome::Refuse(sent, _) if sent == message), "{method}");
     }
     for vector in [vector!("streaming_monitor"), vector!("streaming_monitor_plain")] {
         let StreamOutcome::Monitor(options) = world.stream("Agent.Monitor", &streamed(vector).0) else { panic!() };

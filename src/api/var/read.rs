@@ -87,8 +87,8 @@ type LockIds<'a> = BTreeMap<(&'a str, &'a str), String>;
 fn visible_lock_id(var: &Var, acl: &Acl, state: &State, ctx: &Ctx) -> Result<Option<String>, HandlerError> {
     let (true, Var { namespace, path, lock: Some(lock), .. }) = (acl.management, var) else { return Ok(None) };
     match reveal(Holder::Lock(namespace, path), &lock.id, state, ctx) {
-        Err(HandlerError::Text(kind, why)) => {
-            Err(HandlerError::new(kind, format_args!("the lock on {path} in namespace {namespace}: {why}")))
+        Err(HandlerError::Text(code, why)) => {
+            Err(HandlerError::new(code.kind, format_args!("the lock on {path} in namespace {namespace}: {why}")))
         }
         revealed => revealed.map(Some),
     }

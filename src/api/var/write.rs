@@ -343,9 +343,9 @@ pub(in crate::api) fn txn(request: &Call<'_, VariablesTxn>, state: &State, ctx: 
 fn numbered(nth: u64, failure: HandlerError) -> HandlerError {
     let number = nth.saturating_add(1);
     match failure {
-        HandlerError::Text(kind, text) if kind != ErrorKind::Denied => match split_status(&text) {
+        HandlerError::Text(code, text) if code.kind != ErrorKind::Denied => match split_status(&text) {
             Some((400, text)) => coded(400, format_args!("write {number}: {text}")),
-            _ => HandlerError::new(kind, format_args!("write {number}: {text}")),
+            _ => HandlerError::new(code.kind, format_args!("write {number}: {text}")),
         },
         failure => failure,
     }

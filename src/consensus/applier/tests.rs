@@ -130,7 +130,7 @@ fn oversized_proposal_is_rejected_without_affecting_its_batch() {
     let taken = stamp(&mut applying, 1, vec![proposal(1, 0), proposal(2, 5000), proposal(3, 2000)]);
     assert_eq!(taken.iter().map(|one| one.id.0).collect::<Vec<_>>(), [1, 3]);
     let (_, notices) = published(&mut applying);
-    let [Notice::Resolved { id: CallId(2), resolution: Resolution::Rejected(_) }, Notice::LargeEntry { .. }] =
+    let [Notice::Resolved { id: CallId(2), resolution: Resolution::Rejected(..) }, Notice::LargeEntry { .. }] =
         &notices[..]
     else {
         panic!("{notices:?}")

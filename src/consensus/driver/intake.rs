@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::consensus::proposals::resolved;
 use crate::consensus::{Input, Notice, Proposal, Resolution, raft};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceDetails, ServicesUpdate};
 
@@ -97,7 +98,8 @@ impl Intake {
             };
             if now.since(since) > PROPOSAL_AGE_MAX {
                 let why = format!("the write waited longer than {} s for the log", PROPOSAL_AGE_MAX.as_secs());
-                notices.extend(proposals.iter().map(|one| resolved(one.id, Resolution::Rejected(why.clone()))));
+                let rejected = Resolution::Rejected(ErrorKind::Overloaded, why);
+                notices.extend(proposals.iter().map(|one| resolved(one.id, rejected.clone())));
                 continue;
             }
             count += proposals.len();

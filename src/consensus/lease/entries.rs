@@ -8,6 +8,7 @@ use crate::consensus::{
     AppendError, Leadership, LogEntry, Membership, Notice, Proposal, Resolution, SlowResult, SnapshotMeta,
 };
 use crate::state::State;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
 
@@ -57,7 +58,7 @@ impl LeaseReplica {
         voters.dedup();
         if !voters.contains(&self.id) {
             let why = "a leader is not removed: hand leadership over first".to_owned();
-            return self.applier.resolve(id, Resolution::Rejected(why));
+            return self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, why));
         }
         let (index, bytes) = self.push_members(voters);
         self.applier.wait(index, self.epoch, PendingProposal { id, bytes, entry: None });
@@ -178,7 +179,7 @@ impl LeaseReplica {
             }
             AppendError::Refused(why) | AppendError::Unknown(why) => {
                 let Some(first) = self.tail.refused(ticket) else { return };
-                self.applier.withdraw(first, &Resolution::Rejected(why));
+                self.applier.withdraw(first, &Resolution::Rejected(ErrorKind::Other, why));
                 if self.role == Role::Leading && !self.leadership.ready {
                     // Without a first entry nobody can lead: all of it is tried again.
                     self.role = Role::Winning;

@@ -5,6 +5,7 @@ use crate::base::time::Instant;
 use crate::consensus::tail::Tail;
 use crate::consensus::{Leadership, Notice, Output, Resolution};
 use crate::state::ApplyResult;
+use crate::wire::class::ErrorKind;
 
 use super::io::{self, Claim};
 use super::{ANSWER_TIME, Handover, LeaseReplica, Role};
@@ -187,7 +188,7 @@ impl LeaseReplica {
             None if self.members.len() < 2 => "no other member can be reached".to_owned(),
             heir => return self.give_back(now, Some(call), heir),
         };
-        self.applier.resolve(call, Resolution::Rejected(why));
+        self.applier.resolve(call, Resolution::Rejected(ErrorKind::Other, why));
     }
 
     pub(super) fn give_back(&mut self, now: Instant, call: Option<CallId>, heir: Option<ReplicaId>) {
@@ -221,7 +222,7 @@ impl LeaseReplica {
             && let Some(call) = giving.call
         {
             let done = Resolution::Applied { index: self.applier.index(), result: ApplyResult::Done };
-            let late = || Resolution::Rejected("leadership was not handed over in time".to_owned());
+            let late = || Resolution::Rejected(ErrorKind::Other, "leadership was not handed over in time".to_owned());
             self.applier.resolve(call, if is_done { done } else { late() });
         }
     }

@@ -246,7 +246,7 @@ fn a_holder_stops_to_lead_by_its_own_clock_and_may_go_on_later() {
 fn the_lease_goes_back_once_the_server_answers_nothing_more() {
     let mut rig = Rig::leading();
     rig.input(Input::Transfer { id: CallId(1), to: None });
-    assert!(matches!(rig.ends()[..], [(1, Resolution::Rejected(_))]), "there is nobody else");
+    assert!(matches!(rig.ends()[..], [(1, Resolution::Rejected(..))]), "there is nobody else");
     rig.input(Input::Raft(raft::Input::ChangeMember { id: CallId(2), change: MemberChange::AddLearner(OTHER) }));
     rig.write();
     rig.propose(3);

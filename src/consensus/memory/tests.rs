@@ -3,6 +3,7 @@
 use super::*;
 use crate::consensus::Append;
 use crate::consensus::applier::tests::limits;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 
 /// A replica, and a log that answers as it is told.
@@ -102,7 +103,7 @@ fn a_refused_append_did_not_happen_and_the_next_one_takes_its_place() {
     rig.propose(1);
     rig.propose(2);
     rig.fail(AppendError::Refused("no room".to_owned()));
-    let refused = || Err(Resolution::Rejected("no room".to_owned()));
+    let refused = || Err(Resolution::Rejected(ErrorKind::Other, "no room".to_owned()));
     assert_eq!(rig.ended(), [(1, refused()), (2, refused())]);
     rig.propose(3);
     assert_eq!(rig.pending, None, "the log is left alone for a moment");

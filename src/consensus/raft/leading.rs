@@ -11,6 +11,7 @@ use crate::base::id::{CallId, ReplicaId};
 use crate::base::time::Instant;
 use crate::consensus::{LEASE_FOR_EVER, Notice, Resolution};
 use crate::state::ApplyResult;
+use crate::wire::class::ErrorKind;
 
 /// Number of pending reads at which heartbeats stop requesting a lease renewal.
 const READS_MAX: usize = 1024;
@@ -114,13 +115,13 @@ impl RaftReplica {
         if self.stopping || self.node.raft.state != StateRole::Leader {
             self.applier.resolve(id, Resolution::NotLeader);
         } else if let Err(why) = self.hand_over(now, to, Some((id, TransferReason::Transfer))) {
-            self.applier.resolve(id, Resolution::Rejected(why));
+            self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, why));
         }
     }
 
     pub(super) fn hand_over_before_removal(&mut self, now: Instant, id: CallId) {
         if let Err(why) = self.hand_over(now, None, Some((id, TransferReason::Removal))) {
-            self.applier.resolve(id, Resolution::Rejected(why));
+            self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, why));
         }
     }
 
@@ -195,7 +196,9 @@ impl RaftReplica {
                 }
                 // Nothing was appended, so the call can be retried at the new leader.
                 (true, TransferReason::Removal) => Resolution::NotLeader,
-                (false, _) => Resolution::Rejected("leadership was not handed over in time".to_owned()),
+                (false, _) => {
+                    Resolution::Rejected(ErrorKind::Other, "leadership was not handed over in time".to_owned())
+                }
             };
             self.applier.resolve(id, resolution);
         }

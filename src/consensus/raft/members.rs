@@ -15,6 +15,7 @@ use crate::base::time::Instant;
 use crate::consensus::raft::io::{self, MemberChange, Progress};
 use crate::consensus::{LEASE_FOR_EVER, Membership, Notice, Resolution};
 use crate::state::ApplyResult;
+use crate::wire::class::ErrorKind;
 
 /// Entries that a learner may lack when it gets its vote.
 const PROMOTE_LAG_MAX: u64 = 1000;
@@ -35,7 +36,7 @@ impl RaftReplica {
             return;
         }
         if let Some(why) = self.refuse_change(change) {
-            self.applier.resolve(id, Resolution::Rejected(why));
+            self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, why));
             return;
         }
         let gone = match change {
@@ -50,7 +51,7 @@ impl RaftReplica {
         let gone_votes = gone.is_some_and(|id| self.members.voters.contains(&id));
         match self.append_change(&conf_change(change, gone_votes)) {
             Ok(place) => self.changing = Some(PendingChange { id, index: place.0, term: place.1, entered: false }),
-            Err(why) => self.applier.resolve(id, Resolution::Rejected(why)),
+            Err(why) => self.applier.resolve(id, Resolution::Rejected(ErrorKind::Other, why)),
         }
     }
 

@@ -368,7 +368,7 @@ fn large_entries_are_reported_and_oversized_ones_rejected() {
     let [Notice::LargeEntry { kind: "RootKeyMetaUpsertRequestType", bytes }] = large[..] else { panic!("{large:?}") };
     assert!(bytes > 2000);
     let ended = rig.resolved();
-    let (2, Resolution::Rejected(why)) = &ended[0] else { panic!("{ended:?}") };
+    let (2, Resolution::Rejected(_, why)) = &ended[0] else { panic!("{ended:?}") };
     assert!(why.starts_with("entry of ") && why.ends_with(" bytes is over the limit of 4096"), "{why}");
     assert_eq!(ended[1..], [(1, applied(3)), (3, applied(4))]);
     assert_eq!(rig.syncs, 1);
@@ -380,7 +380,7 @@ fn one_proposal_more_than_may_wait_is_rejected() {
     rig.propose(1..=60);
     rig.propose(61..=101);
     let ended = rig.resolved();
-    let [(101, Resolution::Rejected(why))] = &ended[..] else { panic!("{ended:?}") };
+    let [(101, Resolution::Rejected(_, why))] = &ended[..] else { panic!("{ended:?}") };
     assert!(why.contains("limit 100"), "{why}");
     rig.settle();
     assert_eq!(rig.resolved().len(), 100);

@@ -153,7 +153,7 @@ impl<P: Clone> Outbound<P> {
         }
         let (kept, how) = match dialled {
             Ok(_) => (room + missing * self.wait_limits.streams, OutboundResult::Full),
-            Err(error) => (room, OutboundResult::Unsent { error, had_connection: false }),
+            Err(error) => (room, OutboundResult::Unsent { error, had_connection: false, is_turned_away: false }),
         };
         let excess = queue.tickets.len().saturating_sub(kept);
         let newest: Vec<Ticket> = (0..excess).filter_map(|_| queue.tickets.pop_last()).collect();

@@ -185,8 +185,8 @@ pub(in crate::server) fn stream_began(
     let error = match outcome {
         // The server that the node is connected to runs the handler again.
         StreamOutcome::ToNode(to_node) if cx.conns.nodes.of(&to_node.node_id).next().is_none() => return,
-        StreamOutcome::Refuse(message) => {
-            text_at(message, &["Error", "Message"]).or_else(|| text_at(message, &["ErrorMsg"]))
+        StreamOutcome::Refuse(message, kind) => {
+            text_at(message, &["Error", "Message"]).or_else(|| text_at(message, &["ErrorMsg"])).map(|it| (*kind, it))
         }
         _ => None,
     };
@@ -198,7 +198,7 @@ pub(in crate::server) fn count_stream(
     cx: &mut ServerContext<'_>,
     streams: &mut ServedStreams,
     key: Key,
-    error: Option<&str>,
+    error: Option<(ErrorKind, &str)>,
 ) {
     let Some((conn, _, method, body)) = streams.starting(key) else { return };
     let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
@@ -207,8 +207,8 @@ pub(in crate::server) fn count_stream(
     let credential = Credential::of(cx, &caller, token, false);
     let account = Source { method: method.name, caller: &caller, fields: &fields, credential }.open(cx);
     cx.outputs.usage.add(cx.now, &account, Usage::call(body.len(), 0));
-    if let Some(text) = error {
-        note_error(cx, &account, caller.peer, ErrorKind::of_own(text), text);
+    if let Some((kind, text)) = error {
+        note_error(cx, &account, caller.peer, kind, text);
     }
     streams.set_account(key, account);
 }

@@ -29,10 +29,8 @@ use crate::server::tables::calls::{Announcement, Call, Origin, Phase, Step, Writ
 use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
 use crate::state::State;
-use crate::wire::class::server::says_write_may_apply;
-use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::json::push_json_string;
-use crate::wire::patch::text_at;
 
 use self::gate::Waiter;
 
@@ -65,7 +63,7 @@ impl<'a> AuditRecord<'a> {
     fn of(
         call: &'a Call,
         parked: Option<&'a Query>,
-        error: &'a str,
+        (error, class): (&'a str, Class),
         is_refusal: bool,
         state: &State,
     ) -> Option<AuditRecord<'a>> {
@@ -89,7 +87,7 @@ impl<'a> AuditRecord<'a> {
         let result = match (error, written) {
             ("", Some(Written { conflict: true, .. })) => "conflict",
             ("", _) if recorded == Recorded::AsIgnored => "ignored",
-            _ => result_of_error(error),
+            _ => result_of_error(error, class),
         };
         let via = match call.origin {
             Origin::Rpc { .. } => "rpc",
@@ -186,7 +184,8 @@ pub(in crate::server) fn announcement(
 ) -> Option<String> {
     let line = match waiter {
         Waiter::Call(id) => {
-            let record = AuditRecord::of(cx.calls.get(*id)?, None, "", false, &cx.current_state.load())?;
+            let record =
+                AuditRecord::of(cx.calls.get(*id)?, None, ("", Class::Refused), false, &cx.current_state.load())?;
             line_of(cx, &AuditRecord { result: RECEIVED, ..record })
         }
         Waiter::Stream(key, ..) => line_of_stream(cx, streams, *key, "started", "")?,
@@ -211,7 +210,8 @@ pub(in crate::server) fn answer(
         cx.outputs.metrics.count_labelled(Id::Refused, reason);
     }
     if cx.settings.audit
-        && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some(), &cx.current_state.load())
+        && let Some(record) =
+            AuditRecord::of(call, parked, (error, code.class), refusal.is_some(), &cx.current_state.load())
     {
         lines_of(cx, call, &record).for_each(|line| emit(cx, line));
     }
@@ -231,7 +231,8 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
         Step::Forwarded(_) | Step::Merged { .. } => false,
         _ => active.written.is_some() || active.maybe_applied,
     };
-    let error = if active.written.is_some() && !active.is_replayed { "" } else { OUTCOME_UNKNOWN };
+    let error =
+        (if active.written.is_some() && !active.is_replayed { "" } else { OUTCOME_UNKNOWN }, Class::OutcomeUnknown);
     if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false, &cx.current_state.load()) {
         lines_of(cx, call, &record).for_each(|line| emit(cx, line));
     }
@@ -243,31 +244,34 @@ pub(in crate::server) fn without_caller(
     cx: &mut ServerContext<'_>,
     method: &str,
     via: &str,
-    result: Result<u64, &str>,
+    result: Result<u64, (&str, Class)>,
 ) {
     if !cx.settings.audit {
         return;
     }
     let mut line = line_start(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, method);
     text(&mut line, "via", via);
-    text(&mut line, "result", result_of_error(result.err().unwrap_or_default()));
-    text(&mut line, "error", &Subject::default().without_secrets(result.err().unwrap_or_default()));
+    let (error, class) = result.err().unwrap_or(("", Class::Refused));
+    text(&mut line, "result", result_of_error(error, class));
+    text(&mut line, "error", &Subject::default().without_secrets(error));
     if let Ok(index @ 1..) = result {
         let _ = write!(line, ",\"index\":{index}");
     }
     emit(cx, line + "}");
 }
 
-fn result_of_error(error: &str) -> &'static str {
+fn result_of_error(error: &str, class: Class) -> &'static str {
     match error {
         "" => "ok",
-        _ if says_write_may_apply(error) => "unknown",
+        _ if matches!(class, Class::LeadershipLost | Class::OutcomeUnknown) => "unknown",
         _ => "refused",
     }
 }
 
 /// Audits a command that a relay has carried out or refused. Without an audit log, the line goes to the ordinary log.
-pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, accessor: String, error: &str) {
+/// `error` is empty for a success, and `None` if the outcome is unknown.
+pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, accessor: String, error: Option<&str>) {
+    let error = error.map_or((OUTCOME_UNKNOWN, Class::OutcomeUnknown), |text| (text, Class::Refused));
     let Some(active) = cx.calls.active(id) else { return };
     // A server has only answered a question about the token.
     active.answered_remotely = false;
@@ -281,7 +285,7 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
     let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
     if cx.settings.audit {
         emit(cx, line);
-    } else if error.is_empty() {
+    } else if record.error.is_empty() {
         cx.outputs.log(Level::Info, format!("audit: {line}"));
     } else {
         let key = RefusalKey::new(record.caller.peer.ip(), Cause::Rpc, (record.method, &subject.accessor));
@@ -292,10 +296,13 @@ pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, a
     }
 }
 
-/// Counts and audits a streaming call that is refused with `message`, if that is a denial.
-pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key, message: &[u8]) {
-    let text = text_at(message, &["Error", "Message"]).or_else(|| text_at(message, &["ErrorMsg"]));
-    let kind = ErrorKind::of_own(text.unwrap_or_default());
+/// Counts and audits a streaming call that is refused, if that is a denial.
+pub(in crate::server) fn refused_stream(
+    cx: &mut ServerContext<'_>,
+    streams: &ServedStreams,
+    key: Key,
+    kind: ErrorKind,
+) {
     let Some(reason) = audit::denial_label(kind) else { return };
     cx.outputs.metrics.count_labelled(Id::Refused, reason);
     write_of_stream(cx, streams, key, "refused", kind.fixed_text().unwrap_or_default());

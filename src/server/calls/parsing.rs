@@ -13,7 +13,7 @@ use crate::api::replay;
 use crate::api::{Access, Method};
 use crate::base::id::CallId;
 use crate::wire::caller::CallerNote;
-use crate::wire::class::with_status;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::gzip::Compressor;
 use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::msgpack::Decoder;
@@ -131,7 +131,7 @@ pub(in crate::server) fn check_token(cx: &mut ServerContext<'_>, id: CallId, kno
         return None;
     }
     Some(if known.here || active.caught_up {
-        Next::fail("Permission denied")
+        Next::refuse(ErrorKind::Denied, PERMISSION_DENIED)
     } else if known.elsewhere {
         holding::catch_up(cx, id)
     } else {

@@ -14,7 +14,6 @@ use crate::base::id::CallId;
 use crate::consensus::{Proposal, Resolution};
 use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
 use crate::state::{ApplyResult, State};
-use crate::wire::class::LEADERSHIP_LOST;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
@@ -78,7 +77,7 @@ pub(in crate::server) fn settle(
         }
         // Surely not applied: held until there is a leader, then run again from the start.
         Resolution::NotLeader => Next::Hold,
-        Resolution::Rejected(text) => Next::Fail(text),
+        Resolution::Rejected(kind, text) => Next::refuse(kind, text),
         // A write with a session sequence number is applied at most once, so it can be retried on any server. A
         // forwarded one is retried by the server that forwarded it, which learns of the new leader sooner.
         Resolution::Unknown if active.stamp.is_some() && !active.fields.hop => {
@@ -86,7 +85,7 @@ pub(in crate::server) fn settle(
             Next::Hold
         }
         Resolution::Unknown if is_repeatable(active.query.method) && !active.fields.hop => Next::Hold,
-        Resolution::Unknown => Next::fail(LEADERSHIP_LOST),
+        Resolution::Unknown => Next::leadership_lost(),
     })
 }
 

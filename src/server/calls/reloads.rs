@@ -14,7 +14,7 @@ use crate::server::io::{Output, ServicesReload, Token};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::class::with_status;
+use crate::wire::class::{Class, with_status};
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::{Bytes, Msg};
 
@@ -60,7 +60,7 @@ impl Reloads {
     ) {
         cx.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
         if self.waiting.is_empty() {
-            let result = result.as_ref().map(|_| 0).map_err(String::as_str);
+            let result = result.as_ref().map(|_| 0).map_err(|why| (why.as_str(), Class::Refused));
             audit::without_caller(cx, methods::HoldfastReload::NAME, "signal", result);
         }
         let result = match result {
@@ -128,7 +128,7 @@ impl Reloads {
                 let accessor = std::mem::take(&mut active.accessor);
                 let sets_token = active.for_agent.as_ref().is_some_and(|it| matches!(it.call, AgentCall::SetToken(_)));
                 let error = result.as_ref().err().map(|why| with_status(400, why));
-                audit::relay_command(cx, id, accessor, error.as_deref().unwrap_or_default());
+                audit::relay_command(cx, id, accessor, Some(error.as_deref().unwrap_or_default()));
                 let unread = result.as_ref().ok().and_then(Option::as_ref).filter(|_| !sets_token);
                 let json = Bytes(unread.map(|why| json!({ "Unread": why }).to_string().into()).unwrap_or_default());
                 let done = || ReplyResult::Body(CatalogResponse { json, ..CatalogResponse::default() }.to_shared());

@@ -10,29 +10,30 @@ use crate::base::id::{CallId, StreamId};
 use crate::base::metric::Id;
 use crate::conn::Answer;
 use crate::server::budget::replies::SharedReply;
-use crate::server::context::ServerContext;
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
-use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 
 use super::{accounting, audit};
 
-/// Returns the text for an error of this server; the text determines the error's class.
+/// Fails a call with an error of this server.
 ///
 /// If an earlier attempt of the write may have been applied, the error is reported as an unknown outcome, not as a
 /// refusal.
-pub(in crate::server) fn own_error(cx: &mut ServerContext<'_>, id: CallId, text: &str) -> String {
-    let class = Class::of_text(text);
-    let Some(active) = cx.calls.active(id) else { return text.to_owned() };
+pub(in crate::server) fn own_error(cx: &mut ServerContext<'_>, id: CallId, text: String, code: ErrorCode) -> Next {
+    debug_assert_eq!(code, ErrorCode::of_stored(&text), "callers that get only the text would misread {text:?}");
+    let (class, Some(active)) = (code.class, cx.calls.active(id)) else { return Next::FailAs(text, code) };
     // The server that resent a write needs every other class to decide whether to try again.
     let is_unsure =
         (active.maybe_applied && class != Class::OutcomeUnknown) || (active.is_resent() && class == Class::Refused);
     if !is_unsure {
-        return text.to_owned();
+        return Next::FailAs(text, code);
     }
     cx.outputs.metrics.count(Id::OutcomeUnknown);
     let write = active.stamp.as_ref().map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
-    format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", write.unwrap_or_default())
+    let text = format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", write.unwrap_or_default());
+    Next::FailAs(text, ErrorCode { class: Class::OutcomeUnknown, kind: ErrorKind::Other })
 }
 
 /// Audits, counts and answers a call that has been removed from the table. `parked` is its query if it was parked.

@@ -18,7 +18,7 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::state::State;
-use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
+use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::entry::Command;
 use crate::wire::methods::AgentService;
 
@@ -105,8 +105,10 @@ impl Budget {
                     format_args!(" error={text:?}"),
                 );
             }
-            let text = if is_local { with_status(status, text) } else { format!("{OUTCOME_UNKNOWN}: {text}") };
-            ControlFlow::Break(Next::Fail(text))
+            ControlFlow::Break(match is_local {
+                true => Next::refuse(ErrorKind::OverBudget, with_status(status, text)),
+                false => Next::unknown(&text),
+            })
         }
     }
 
@@ -160,7 +162,7 @@ impl Budget {
         let Some(active) = cx.calls.active(id) else { return };
         if claim.is_none() {
             let (status, text) = self.refuse_memory(cx, Part::Replies, waiter.client, waiter.bytes);
-            return cx.calls.fail(id, with_status(status, text));
+            return cx.calls.resume(id, Next::refuse(ErrorKind::OverBudget, with_status(status, text)));
         }
         active.restart_clock(cx.now);
         active.reply_claim = claim;

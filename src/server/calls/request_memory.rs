@@ -10,7 +10,7 @@ use crate::conn::report::Cause;
 use crate::conn::{Answer, RpcCall};
 use crate::server::budget::pool::Claim;
 use crate::server::budget::{Budget, Part};
-use crate::server::context::ServerContext;
+use crate::server::context::{Next, ServerContext};
 use crate::wire::class::{Class, ErrorKind, with_status};
 
 /// Copies of a message that exist at once: as it arrived, decoded or patched, and in a log entry or on its way.
@@ -66,7 +66,7 @@ impl Budget {
         };
         if claim.is_none() {
             let (status, text) = self.refuse_memory(cx, Part::Calls, client, cost);
-            cx.calls.fail(id, with_status(status, text));
+            cx.calls.resume(id, Next::refuse(ErrorKind::OverBudget, with_status(status, text)));
             return false;
         }
         cx.calls.set_claim(id, claim);

@@ -40,7 +40,7 @@ pub(in crate::server) fn before_run(
     match replay::place(&stamp, &state) {
         Ok(SequenceStatus::Free) => check_share(&stamp, &state, cx.ctx).err().map(Next::fail),
         Ok(SequenceStatus::Answered(answered)) => Some(Next::Repeat(answered)),
-        Ok(SequenceStatus::Refused(text)) => Some(Next::fail(text)),
+        Ok(SequenceStatus::Refused(text)) => Some(Next::stored(&text)),
         Err(text) => Some(stamps.on_refused(cx, id, text)),
     }
 }
@@ -83,7 +83,7 @@ pub(in crate::server) fn refuse_secret(
     Some(match replay::place(stamp, &state) {
         Ok(SequenceStatus::Free) => stamps.on_refused(cx, id, SESSION_OUTDATED),
         Ok(SequenceStatus::Answered(answered)) => Next::Repeat(answered),
-        Ok(SequenceStatus::Refused(text)) => Next::fail(text),
+        Ok(SequenceStatus::Refused(text)) => Next::stored(&text),
         Err(text) => stamps.on_refused(cx, id, text),
     })
 }
@@ -96,7 +96,7 @@ pub(in crate::server) fn refuse_secret(
 pub(in crate::server) fn must_take_number(active: &ActiveCall, reply: &Reply) -> bool {
     let is_final = match &reply.result {
         ReplyResult::Body(_) => reply.effects.is_empty(),
-        ReplyResult::Error(text) => Class::of_handler(text) == Class::Refused,
+        ReplyResult::Error(_) => reply.code().class == Class::Refused,
         ReplyResult::BadArguments(_) => false,
     };
     is_final && active.is_resent() && active.written.is_none() && !active.is_replayed

@@ -17,9 +17,9 @@ use crate::server::budget::{Part, Paused};
 use crate::server::calls::accounting;
 use crate::server::calls::request_memory::{CALL_BYTES, COPIES};
 use crate::server::conns::{ConnOrigin, StreamUse};
-use crate::server::context::context;
+use crate::server::context::{Next, context};
 use crate::server::forwarding::caller_of_stream;
-use crate::wire::class::with_status;
+use crate::wire::class::{ErrorKind, with_status};
 
 /// Size of a request that is received however short memory is, in bytes.
 const REQUEST_BYTES_MIN: usize = 4 * 1024 * 1024;
@@ -51,7 +51,7 @@ impl Server {
         }
         let (status, text) = self.budget.refuse_memory(context!(self, now), Part::Calls, client, cost);
         let text = with_status(status, text);
-        accounting::count_stream(context!(self, now), &mut self.streams, key, Some(&text));
+        accounting::count_stream(context!(self, now), &mut self.streams, key, Some((ErrorKind::OverBudget, &text)));
         self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
         false
     }
@@ -129,7 +129,7 @@ impl Server {
             }
             self.conns.with(now, conn, |now, c| c.deny(now, demand, &with_status(status, text)));
         } else if let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0)) {
-            self.calls.fail(id, with_status(status, text));
+            self.calls.resume(id, Next::refuse(ErrorKind::OverBudget, with_status(status, text)));
         } else {
             self.budget.attribute_refusal(context!(self, now), conn, text);
             let reply = text_reply(self.conns.status_at(conn, status), text);

@@ -46,8 +46,8 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
+use crate::wire::class::ErrorKind;
 use crate::wire::class::server::NOT_REPEATED;
-use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 use crate::wire::methods::{self};
@@ -194,11 +194,9 @@ impl Server {
                     self.answer(now, id, None, (&reply.result, code))
                 }
                 Next::Repeat(answered) => return self.answer_again(now, id, answered),
-                Next::Fail(text) => {
+                Next::Fail(text, code) => {
                     self.forwarding.on_query_failed(context!(self, now), id, &text);
-                    let text = reply::own_error(context!(self, now), id, &text);
-                    let code = ErrorCode::of_own(&text);
-                    Next::FailAs(text, code)
+                    reply::own_error(context!(self, now), id, text, code)
                 }
                 Next::FailAs(text, code) => self.answer(now, id, None, (&ReplyResult::Error(text), code)),
             };
@@ -211,7 +209,7 @@ impl Server {
             return next;
         }
         if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
-            return Next::Fail(text);
+            return Next::refuse(ErrorKind::NoPathToRegion, text);
         }
         if self.relay.is_some()
             && let Some(next) = self.intercept_relay_call(now, id)
@@ -296,7 +294,7 @@ impl Server {
                 }
                 self.effects_for(now, id, reply.effects);
                 if let Some(text) = self.space.refusal_from(Shortage::Exhausted) {
-                    return Next::Fail(text);
+                    return Next::refuse(ErrorKind::Overloaded, text);
                 }
                 proposing::propose(context!(self, now), id, Command::Noop, Finish::Decided(reply.result));
                 Next::Wait
@@ -329,11 +327,13 @@ impl Server {
             self.lock_queue.order.await_again(now, id);
         }
         self.writes.on_resolved(now, id, matches!(resolution, Resolution::Applied { .. }));
-        if let Resolution::Rejected(text) = &resolution
+        // An entry that is too large is the caller's fault.
+        if let Resolution::Rejected(kind, _) = resolution
+            && kind != ErrorKind::EntryTooLarge
             && !self.writes.is_own(id)
             && let Some(active) = self.calls.active(id)
         {
-            self.health.outages.on_rejected(now, active, text);
+            self.health.outages.on_refusal(now, active);
         }
         match self.writes.settle(id) {
             None => match proposing::settle(context!(self, now), &mut self.forwarding, id, resolution) {
@@ -360,11 +360,11 @@ impl Server {
     pub(super) fn on_not_enqueued(&mut self, now: Instant, id: CallId) {
         let text = "timed out enqueuing operation";
         if self.writes.is_own(id) {
-            self.on_resolved(now, id, Resolution::Rejected(text.to_owned()));
+            self.on_resolved(now, id, Resolution::Rejected(ErrorKind::Overloaded, text.to_owned()));
         } else {
             self.lock_queue.on_settled(id);
             self.writes.on_resolved(now, id, false);
-            self.calls.fail(id, text);
+            self.calls.resume(id, Next::refuse(ErrorKind::Overloaded, text));
         }
     }
 
@@ -378,7 +378,7 @@ impl Server {
                 Some(Step::Forwarded(_)) => self.forwarding.on_forward_timeout(cx, id),
                 Some(Step::AtNode { .. }) => self.forwarding.on_node_due(cx, id),
                 Some(Step::FetchingKeys { .. }) => key_fetches::end_wait(cx.calls, id),
-                Some(Step::Reloading { .. }) => Next::Fail(reloads::overdue()),
+                Some(Step::Reloading { .. }) => Next::fail(reloads::overdue()),
                 Some(Step::ChangingMembership { .. }) => Next::fail(super::relay::membership::NOT_ADMITTED),
                 Some(Step::Queued { .. }) => {
                     self.lock_queue.run_turn(cx, id, true);

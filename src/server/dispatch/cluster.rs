@@ -258,7 +258,7 @@ impl Server {
     }
 
     pub(super) fn on_initial_token(&mut self, now: Instant, resolution: &Resolution) {
-        if let Resolution::Rejected(why) = resolution {
+        if let Resolution::Rejected(_, why) = resolution {
             self.outputs.log(Level::Error, format!("the initial management token was not created: error={why:?}"));
         }
         if self.leader.initial_token == InitialToken::Proposed {

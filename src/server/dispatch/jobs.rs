@@ -24,7 +24,7 @@ use crate::server::io::work::AppliedWrite;
 use crate::server::io::{JobOutcome, Output, Work};
 use crate::server::tables::calls::Step;
 use crate::server::tasks;
-use crate::wire::class::{ErrorKind, OUTCOME_UNKNOWN, with_status};
+use crate::wire::class::{ErrorKind, with_status};
 
 impl Server {
     /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
@@ -107,8 +107,8 @@ impl Server {
                 accounting::stream_began(context!(self, now), &mut self.streams, key, &outcome);
                 let since = self.current_state.load().api_index().0;
                 match &outcome {
-                    StreamOutcome::Refuse(message) => {
-                        audit::refused_stream(context!(self, now), &self.streams, key, message)
+                    StreamOutcome::Refuse(_, kind) => {
+                        audit::refused_stream(context!(self, now), &self.streams, key, *kind)
                     }
                     _ if !audit::records_stream(&self.streams, key) => {}
                     _ if self.settings.enforces_audit => {
@@ -134,32 +134,31 @@ impl Server {
             (JobPurpose::Show(reply), JobOutcome::Overloaded) => {
                 match reply.view.and_then(|view| render_here(&view, &reply.body)) {
                     Some(response) => self.on_rendered(now, &reply, response),
-                    None => self.fail_job(now, JobPurpose::Show(reply), "internal error"),
+                    None => self.fail_job(now, JobPurpose::Show(reply), ErrorKind::Other, "internal error"),
                 }
             }
             (wanted, JobOutcome::Overloaded) => {
                 self.outputs.metrics.count(Id::HandlerOverload);
-                self.fail_job(now, wanted, "server is overloaded: too many requests wait for a handler");
+                let text = "server is overloaded: too many requests wait for a handler";
+                self.fail_job(now, wanted, ErrorKind::Overloaded, text);
             }
             (wanted, outcome) => {
                 self.outputs.metrics.count(Id::HandlerPanic);
                 let text = if let JobOutcome::Panicked(text) = outcome { text } else { "another outcome".to_owned() };
                 self.outputs.log(Level::Error, format!("a handler failed, please report this: {text}"));
-                self.fail_job(now, wanted, "internal error");
+                self.fail_job(now, wanted, ErrorKind::Other, "internal error");
             }
         }
     }
 
-    fn fail_job(&mut self, now: Instant, wanted: JobPurpose, text: &str) {
+    fn fail_job(&mut self, now: Instant, wanted: JobPurpose, kind: ErrorKind, text: &str) {
         match wanted {
-            JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.calls.fail(id, text),
-            JobPurpose::Finish(id, _) => self.calls.fail(id, format!("{OUTCOME_UNKNOWN}: {text}")),
-            JobPurpose::Group(group, _) => {
-                self.parking.resolve(&mut self.outputs, group, Reply::error(ErrorKind::of_own(text), text))
-            }
+            JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.calls.resume(id, Next::refuse(kind, text)),
+            JobPurpose::Finish(id, _) => self.calls.resume(id, Next::unknown(text)),
+            JobPurpose::Group(group, _) => self.parking.resolve(&mut self.outputs, group, Reply::error(kind, text)),
             // The stream ends with the error in its method's own wrapper.
             JobPurpose::Stream(key) => {
-                accounting::count_stream(context!(self, now), &mut self.streams, key, Some(text));
+                accounting::count_stream(context!(self, now), &mut self.streams, key, Some((kind, text)));
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, &with_status(500, text)))
             }
             JobPurpose::Show(reply) => self.on_rendered(now, &reply, text_reply(500, text)),

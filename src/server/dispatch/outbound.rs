@@ -8,7 +8,6 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::forward::outbound::{self, OutboundResult, Ticket};
-use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::conns::ConnOrigin;
 use crate::server::context::{Next, ServerContext, context};
@@ -33,7 +32,7 @@ impl Server {
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
         for id in self.forwarding.unconfirmed_reads(context!(self, now)) {
             self.forwarding.cancel_forward(context!(self, now), id);
-            self.calls.fail(id, after_hold(self.leader.view()));
+            self.calls.resume(id, Next::after_hold(self.leader.view()));
         }
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         self.forwarding.check_servers(context!(self, now));

@@ -19,6 +19,7 @@ use crate::server::io::{Output, Work};
 use crate::server::tasks::restore::backup::{self, RestoreBackup};
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
+use crate::wire::class::Class;
 use crate::wire::entry::{Command, CommandTag};
 use crate::wire::methods::{self, RpcMethod};
 
@@ -60,8 +61,9 @@ impl Server {
     }
 
     pub(super) fn on_restore_action(&mut self, now: Instant, action: RestoreAction) {
-        if let RestoreAction::Ended(_, result) | RestoreAction::Tell(_, result) = &action {
-            let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
+        if let RestoreAction::Ended(_, result, _) | RestoreAction::Tell(_, result) = &action {
+            let class = if let RestoreAction::Ended(.., class) = action { class } else { Class::Refused };
+            let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| (text.as_str(), class));
             audit::without_caller(context!(self, now), methods::OperatorSnapshotRestore::NAME, "", index);
         }
         match action {
@@ -76,7 +78,7 @@ impl Server {
             }
             RestoreAction::BackUp { id } => self.back_up_before_restore(now, id),
             RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
-            RestoreAction::Ended(caller, result) => {
+            RestoreAction::Ended(caller, result, _) => {
                 self.on_restored(now, &result);
                 if let Some(caller) = caller {
                     self.send_restore_result(now, caller, result);

@@ -6,13 +6,11 @@ use crate::api::Access;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::outbound;
-use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::context::{Next, context, shutdown};
 use crate::server::io::{LEFT, Output};
 use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::Step;
-use crate::wire::class::NO_LEADER;
 use crate::wire::methods::acquires_lock;
 
 use super::settle::Stage;
@@ -142,7 +140,7 @@ impl Server {
         }
         for id in self.calls.all_held() {
             let leader = self.leader.view();
-            self.calls.fail(id, after_hold(leader));
+            self.calls.resume(id, Next::after_hold(leader));
         }
     }
 
@@ -152,7 +150,7 @@ impl Server {
         let is_waiter = active.fields.wait_time > 0 && acquires_lock(active.query.method.name);
         match active.step() {
             // The server or relay that forwarded the call retries it elsewhere for the remaining time.
-            Step::Queued { .. } if active.fields.caller.is_some() => self.calls.fail(id, NO_LEADER),
+            Step::Queued { .. } if active.fields.caller.is_some() => self.calls.resume(id, Next::no_leader()),
             Step::Queued { .. } => self.lock_queue.run_turn(context!(self, now), id, true),
             // Only the leader knows whether it has just granted the lock. It is asked again under the same sequence
             // number, without a wait, and its answer also settles the first attempt.
@@ -177,7 +175,7 @@ impl Server {
             };
             if only_waits {
                 self.take_back(now, id);
-                self.calls.fail(id, NO_LEADER);
+                self.calls.resume(id, Next::no_leader());
             }
         }
     }

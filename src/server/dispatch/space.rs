@@ -17,6 +17,7 @@ use crate::server::calls::{proposing, sessions};
 use crate::server::context::{Next, context, space};
 use crate::server::tasks;
 use crate::state::State;
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
@@ -135,10 +136,11 @@ impl Server {
         // A shortage that refuses a publication began after its handler ran. The next run refuses single instances, and
         // keeps the results of the others' checks.
         if let Some(text) = self.space.refusal_from(level) {
-            return Some(if is_publication && self.space.takes_deletions() { Next::Hold } else { Next::fail(text) });
+            let waits = is_publication && self.space.takes_deletions();
+            return Some(if waits { Next::Hold } else { Next::refuse(ErrorKind::Overloaded, text) });
         }
         if let Err(text) = self.peers.check_all_support(state, command.tag()) {
-            return Some(Next::fail(text));
+            return Some(Next::refuse(ErrorKind::NeedsUpgrade, text));
         }
         let command = command.inner();
         let write = Write { command, level, body: &self.calls.active(id)?.query.body, is_alone: self.writes.is_idle() };
@@ -147,7 +149,7 @@ impl Server {
         if is_publication {
             return (!memory.admit_publication(id, write, claims, state)).then_some(Next::Hold);
         }
-        memory.admit(id, write, state, &self.ctx).err().map(Next::fail)
+        memory.admit(id, write, state, &self.ctx).err().map(|text| Next::refuse(ErrorKind::Overloaded, text))
     }
 
     /// Returns the context that tells the handler of a publication of `bytes` which instances to refuse.

@@ -16,7 +16,7 @@ use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::{ServedStreams, StreamAction};
-use crate::wire::class::{ErrorKind, NO_LEADER};
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
@@ -49,7 +49,7 @@ impl Server {
 
     /// Starts serving a stream. One that lasts is authorized again, since ACLs may have changed while its handler ran.
     pub(super) fn open_stream(&mut self, now: Instant, key: Key, outcome: StreamOutcome, since: u64) {
-        let lasts = !matches!(outcome, StreamOutcome::Refuse(_) | StreamOutcome::Send(_));
+        let lasts = !matches!(outcome, StreamOutcome::Refuse(..) | StreamOutcome::Send(_));
         self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
         if lasts && self.settings.acl_enabled {
             let (state, ctx, caller) = (self.current_state.load_full(), self.ctx.clone(), own_caller());
@@ -77,7 +77,7 @@ impl Server {
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
         // The drain has ended the other streams, and would wait for this one.
         if self.shutdown.is_draining() {
-            return self.with_streams(now, |streams, cx| streams.refuse(cx, key, NO_LEADER));
+            return self.with_streams(now, |streams, cx| streams.refuse_without_leader(cx, key));
         }
         if !self.charge_stream(now, key) || self.intercept_agent_stream(now, key) {
             return;
@@ -106,9 +106,11 @@ impl Server {
                 self.with_streams(now, |streams, cx| streams.send_to_node(cx, key, &to_node))
             }
             StreamNext::Refuse(text) => self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text)),
-            StreamNext::Deny(text) => {
-                accounting::count_stream(context!(self, now), &mut self.streams, key, Some(&text));
-                audit::refused_stream(context!(self, now), &self.streams, key, text.as_bytes());
+            StreamNext::NoLeader => self.with_streams(now, |streams, cx| streams.refuse_without_leader(cx, key)),
+            StreamNext::Deny => {
+                let text = with_status(403, PERMISSION_DENIED);
+                accounting::count_stream(context!(self, now), &mut self.streams, key, Some((ErrorKind::Denied, &text)));
+                audit::refused_stream(context!(self, now), &self.streams, key, ErrorKind::Denied);
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
             }
         }

@@ -25,7 +25,7 @@ use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
 use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
-use crate::wire::class::with_status;
+use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::entry::object::ObjectWrite;
 use crate::wire::entry::{Command, CommandTag};
 
@@ -67,7 +67,7 @@ impl Server {
             None => Some((purpose, String::new())),
         };
         if let Some((purpose, text)) = refused {
-            self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
+            self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(ErrorKind::Other, text)));
         }
     }
 
@@ -148,15 +148,15 @@ impl Server {
     /// Starts generating the key that a call asked for, unless another is being generated.
     pub(super) fn make_key(&mut self, now: Instant, id: CallId, replaces_recovery_key: bool, finish: Finish) -> Next {
         if let Some(text) = self.space.refusal() {
-            return Next::Fail(text);
+            return Next::refuse(ErrorKind::Overloaded, text);
         }
         let tag = if replaces_recovery_key { CommandTag::RecoveryKeyReplace } else { CommandTag::RootKeyAdd };
         if let Err(text) = self.peers.check_all_support(&self.current_state.load(), tag as u64) {
-            return Next::Fail(text);
+            return Next::refuse(ErrorKind::NeedsUpgrade, text);
         }
         let replacement = replaces_recovery_key.then(|| recovery_key::Replacement::generate(&self.own_ctx()));
         if !self.keys.make(now, id, finish, replacement) {
-            return Next::Fail(with_status(429, "a new key is being made already"));
+            return Next::fail(with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);
         Next::Wait
@@ -261,9 +261,9 @@ impl Server {
             }
             KeyringAction::Use(signer, cipher) => use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher),
             KeyringAction::Serve => self.begin_to_serve(now),
-            KeyringAction::Refuse(call, text) => {
+            KeyringAction::Refuse(call, failure) => {
                 if self.waits_for_key(call) {
-                    self.calls.fail(call, text);
+                    self.calls.resume(call, failure);
                 }
             }
             KeyringAction::Finish(call, finish, resolved) => {

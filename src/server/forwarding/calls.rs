@@ -20,9 +20,7 @@ use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::wire::body::catalog::UNCHANGED;
 use crate::wire::class::client::says_first_hop_has_no_leader;
-use crate::wire::class::{
-    Class, ErrorCode, ErrorKind, NO_LEADER, OUTCOME_UNKNOWN, says_session_is_full, without_prefixes,
-};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, says_session_is_full, without_prefixes};
 
 use super::Forwarding;
 use super::Purpose;
@@ -232,7 +230,7 @@ impl Forwarding {
                 self.cancel_forward(cx, id);
                 Next::fail(too_many_waits(cx.settings))
             }
-            OutboundResult::Unsent { error, had_connection } => {
+            OutboundResult::Unsent { error, had_connection, .. } => {
                 if had_connection && let Some(active) = cx.calls.active(id) {
                     active.retries.lose(cx.now);
                     cx.outputs.metrics.count(Id::PoolRetry);
@@ -269,14 +267,14 @@ impl Forwarding {
         match elsewhere.destination {
             Destination::Leader => Next::Hold,
             Destination::Any { rest } => self.forward_to_next(cx, id, rest),
-            Destination::Node { no_path } => Next::fail(no_path),
+            Destination::Node { no_path } => Next::refuse(ErrorKind::NoPathToNode, no_path),
             Destination::Region { mut rest, mut causes } => {
                 causes.push(format!("{}: {error}", elsewhere.to));
                 if let Some(next) = rest.pop() {
                     return self.forward_to(cx, id, next, Destination::Region { rest, causes });
                 }
                 let region = cx.calls.active(id).map(|active| active.fields.region.clone()).unwrap_or_default();
-                Next::Fail(region_unreachable(cx, &region, &causes, error))
+                Next::fail_in(Class::NotSent, region_unreachable(cx, &region, &causes, error))
             }
         }
     }
@@ -317,11 +315,7 @@ impl Forwarding {
             active.answered_remotely = class != Class::OutcomeUnknown;
             // The call has waited for memory already, so it is not repeated.
             let is_harmless = kind == Idempotency::Read || class.surely_not_applied();
-            return Next::Fail(if is_harmless {
-                text.to_owned()
-            } else {
-                format!("{OUTCOME_UNKNOWN}: {}", without_prefixes(text))
-            });
+            return if is_harmless { Next::refuse(error_kind, text) } else { Next::unknown(without_prefixes(text)) };
         }
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();
         if let ForwardFailure::Error(text, class) = ended
@@ -343,7 +337,7 @@ impl Forwarding {
         match retry::after(ended, kind) {
             RetryDecision::Again if may_retry => {
                 if !active.retries.goes_on(now, hold, &stay) {
-                    return Next::fail(NO_LEADER);
+                    return Next::no_leader();
                 }
                 cx.outputs.metrics.count(Id::ForwardRetry);
                 if ended == ForwardFailure::Lost {
@@ -358,7 +352,7 @@ impl Forwarding {
                         // The last server is tried again, over a fresh connection (R3.11).
                         match rest.pop().or(active.retries.may_repeat().then_some(elsewhere.to)) {
                             Some(next) => self.forward_to(cx, id, next, Destination::Region { rest, causes }),
-                            None => Next::fail(retry::told("stream closed")),
+                            None => Next::fail_in(Class::Broken, retry::told("stream closed")),
                         }
                     }
                 }
@@ -368,15 +362,15 @@ impl Forwarding {
             }
             RetryDecision::Unknown => {
                 cx.outputs.metrics.count(Id::OutcomeUnknown);
-                Next::fail(LOST_AFTER_SENT)
+                Next::fail_in(Class::OutcomeUnknown, LOST_AFTER_SENT)
             }
             RetryDecision::Again | RetryDecision::Tell => match ended {
                 ForwardFailure::Error(text, class) => {
                     active.answered_remotely = true;
                     Next::FailAs(retry::told(text), ErrorCode { class, kind: error_kind })
                 }
-                ForwardFailure::Lost => Next::fail(retry::told("stream closed")),
-                _ => Next::fail(retry::told(&format!("no answer in time: {}", elsewhere.to))),
+                ForwardFailure::Lost => Next::fail_in(Class::Broken, retry::told("stream closed")),
+                _ => Next::refuse(ErrorKind::TimedOut, retry::told(&format!("no answer in time: {}", elsewhere.to))),
             },
         }
     }

@@ -12,12 +12,12 @@ use crate::base::time::Instant;
 use crate::forward::outbound::Stage;
 use crate::forward::reachability::LATE;
 use crate::forward::retry::LOST_AFTER_SENT;
-use crate::forward::route::{after_hold, needs_leader};
+use crate::forward::route::needs_leader;
 use crate::server::conns::ConnOrigin;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Destination, Step};
 use crate::server::waiting::holding::{LOSS_MIN, loss_limit, timeout_of};
-use crate::wire::class::LEADERSHIP_LOST;
+use crate::wire::class::Class;
 
 use super::{Forwarding, is_repeatable};
 
@@ -72,8 +72,8 @@ impl Forwarding {
                 return self.on_forward_timeout(cx, id);
             }
             Step::Forwarded(call) if matches!(self.outbound.stage(call.ticket), Some(Stage::Waiting(_))) => None,
-            Step::Forwarded(_) => Some(LOST_AFTER_SENT),
-            Step::Proposing(_) => Some(LEADERSHIP_LOST),
+            Step::Forwarded(_) => Some(Next::fail_in(Class::OutcomeUnknown, LOST_AFTER_SENT)),
+            Step::Proposing(_) => Some(Next::leadership_lost()),
             _ => None,
         };
         // A forwarder repeats its own write if it has time left.
@@ -83,7 +83,7 @@ impl Forwarding {
             cx.outputs.metrics.add(Id::OutcomeUnknown, u64::from(error.is_some()));
             cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
         }
-        Next::fail(error.unwrap_or(after_hold(cx.leader.view())))
+        error.unwrap_or_else(|| Next::after_hold(cx.leader.view()))
     }
 
     /// Moves a call from a silent server of another region to the next one, if that is safe.

@@ -10,7 +10,7 @@ use crate::forward::retry::{RetryDecision, no_connection};
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::usage::logged::RefusalKey;
-use crate::wire::class::{OUTCOME_UNKNOWN, SERVER_REVOKED, with_status};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, SERVER_REVOKED, with_status};
 use crate::wire::rpc::request_head_bytes_max;
 
 /// Error text of an agent that the servers turn away. Its class is that of a refusal, since no retry can help.
@@ -18,8 +18,11 @@ const AGENT_REVOKED: &str =
     "not enrolled: this agent's enrolment is revoked; run \"holdfast join --reset\" on it with a new join token";
 
 /// Returns the error with which a process answers calls once its enrolment is revoked.
-pub(super) fn revoked(cx: &ServerContext<'_>) -> &'static str {
-    if cx.settings.is_relay() { AGENT_REVOKED } else { SERVER_REVOKED }
+pub(super) fn revoked(cx: &ServerContext<'_>) -> (String, ErrorCode) {
+    match cx.settings.is_relay() {
+        true => (AGENT_REVOKED.to_owned(), ErrorCode { class: Class::Refused, kind: ErrorKind::NotEnrolled }),
+        false => (SERVER_REVOKED.to_owned(), ErrorCode { class: Class::NotLeader, kind: ErrorKind::Other }),
+    }
 }
 
 /// Logs and fails a call for a region of which no server is known.
@@ -28,7 +31,7 @@ pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next 
     let (region, method) = (active.fields.region.clone(), active.query.method.name);
     let peer = active.query.caller.peer;
     log_unknown_region(cx, peer, &region, method);
-    Next::fail("No path to region")
+    Next::refuse(ErrorKind::NoPathToRegion, "No path to region")
 }
 
 /// Logs that a client has named a region of which no server is known.
@@ -69,5 +72,5 @@ pub(super) fn reply_too_large(decision: RetryDecision) -> Next {
     if decision == RetryDecision::Tell {
         return Next::fail(format!("{REPLY_TOO_LARGE}; ask for less, as with per_page, or raise the limit"));
     }
-    Next::fail(format!("{OUTCOME_UNKNOWN}: {REPLY_TOO_LARGE}"))
+    Next::unknown(REPLY_TOO_LARGE)
 }

@@ -21,7 +21,7 @@ use crate::server::tables::calls::{ActiveCall, Call, Destination, Origin, Phase,
 use crate::server::tables::parked::Query;
 use crate::wire::body::kv::merged::{Mergeable, MergedResponse, single_reply};
 use crate::wire::class::server::says_batch_is_void;
-use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::entry::kv::BATCH_WRITES_MAX;
 use crate::wire::methods::{self};
 use crate::wire::msgpack::Msg;
@@ -74,7 +74,8 @@ impl MergedWrites {
         (result, code): (&ReplyResult, ErrorCode),
     ) {
         let (Some(members), Phase::Active(batch)) = (self.members.remove(&id), &batch.phase) else { return };
-        let unknown = |cause: String| (format!("{OUTCOME_UNKNOWN}: {cause}"), ErrorCode::of_own(OUTCOME_UNKNOWN));
+        let unsure = ErrorCode { class: Class::OutcomeUnknown, kind: ErrorKind::Other };
+        let unknown = |cause: String| (format!("{OUTCOME_UNKNOWN}: {cause}"), unsure);
         // `None` says that the batch was not applied and never will be.
         let outcome = match result {
             ReplyResult::Body(body) => Some(MergedResponse::from_bytes(body).map_err(|it| unknown(it.to_string()))),
@@ -149,7 +150,7 @@ impl Forwarding {
             return Next::Wait;
         }
         self.cancel_forward(cx, batch);
-        if is_awaited { Next::Route } else { Next::fail(OUTCOME_UNKNOWN) }
+        if is_awaited { Next::Route } else { Next::fail_in(Class::OutcomeUnknown, OUTCOME_UNKNOWN) }
     }
 
     /// Sends a group to the leader as a batch, if possible, and otherwise routes its writes.

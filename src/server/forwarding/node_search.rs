@@ -15,6 +15,7 @@ use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::status::NodeConnQueryResponse;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 
@@ -57,9 +58,9 @@ pub(in crate::server) struct SearchResult {
     pub(in crate::server) who: SearchOwner,
     /// The server that the node is connected to; `None` when there is none.
     pub(super) to: Option<Arc<str>>,
-    no_path: String,
-    /// The error to return if no server has the node.
-    pub(super) error: String,
+    pub(super) no_path: String,
+    /// The errors of the servers that could not be asked, if any.
+    pub(super) errors: Option<String>,
 }
 
 impl NodeSearches {
@@ -101,8 +102,8 @@ impl NodeSearches {
     fn end(&mut self, ask: u64) -> Option<SearchResult> {
         self.by_id.get(&ask).filter(|search| search.left == 0)?;
         let NodeSearch { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
-        let error = if errors.is_empty() { no_path.clone() } else { errors.join("; ") };
-        Some(SearchResult { ask, who, to: newest.map(|(_, to)| to), no_path, error })
+        let errors = (!errors.is_empty()).then(|| errors.join("; "));
+        Some(SearchResult { ask, who, to: newest.map(|(_, to)| to), no_path, errors })
     }
 }
 
@@ -144,7 +145,10 @@ impl Forwarding {
         match verdict.to {
             _ if !matches!(step, Some(Step::LocatingNode { ask }) if *ask == verdict.ask) => Next::Wait,
             Some(to) => self.forward_to(cx, id, to, Destination::Node { no_path: verdict.no_path }),
-            None => Next::Fail(verdict.error),
+            None => match verdict.errors {
+                Some(errors) => Next::fail_in(Class::of_text(&errors), errors),
+                None => Next::refuse(ErrorKind::NoPathToNode, verdict.no_path),
+            },
         }
     }
 }

@@ -93,7 +93,7 @@ impl SessionOpenResult {
     pub(in crate::server) fn settled(key: SessionKey, resolution: Resolution) -> SessionOpenResult {
         match resolution {
             Resolution::Applied { index: Index(id), .. } => SessionOpenResult::Opened(id, key),
-            Resolution::Rejected(text) => SessionOpenResult::Refused(Refusal::own(Class::Refused, text)),
+            Resolution::Rejected(_, text) => SessionOpenResult::Refused(Refusal::own(Class::Refused, text)),
             Resolution::NotLeader | Resolution::Unknown => SessionOpenResult::Unsent,
         }
     }
@@ -376,7 +376,7 @@ impl OwnSessions {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         active.maybe_applied &= !says_session_is_outdated(text);
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
-        let Some(stamp) = ours else { return Next::fail(text) };
+        let Some(stamp) = ours else { return Next::stored(text) };
         if Class::of_text(text) == Class::SessionExpired {
             self.forget(stamp.id);
         } else if says_session_is_full(text) {
@@ -384,7 +384,7 @@ impl OwnSessions {
         }
         if active.maybe_applied {
             active.stamp = Some(stamp);
-            return Next::fail(text);
+            return Next::stored(text);
         }
         // That sequence number will not be used again.
         self.release(&stamp);

@@ -14,7 +14,6 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
 use crate::server::tables::calls::{Destination, Step};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::class::NO_LEADER;
 use crate::wire::methods::{self};
 
 use super::{Forwarding, Purpose};
@@ -193,7 +192,7 @@ impl Forwarding {
             self.cancel_forward(cx, id);
             if self.queries.by_call.get(&id).is_some_and(|moving| !moving.is_voluntary) {
                 self.on_query_failed(cx, id, "no server took over in time");
-                return Some((id, Next::fail(NO_LEADER)));
+                return Some((id, Next::no_leader()));
             }
             let record = self.queries.remove(id)?.record;
             report(cx, id, &record, MoveResult::Stayed { error: "given up, the query returns" });

@@ -9,21 +9,21 @@ use crate::api::auth::access::is_unknown_token;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
-use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, region_refusal, route};
+use crate::forward::route::{Decision, NO_REGION, OtherRegion, RouteStatus, region_refusal, route};
 use crate::server::context::leader::Standing;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
 use crate::wire::body::query::TOKEN_INDEX;
 use crate::wire::class::server::NOT_REPEATED;
-use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::class::{Class, ErrorCode, ErrorKind, PERMISSION_DENIED};
 use crate::wire::methods::{self};
 use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
 use super::errors::{no_path_to_region, revoked};
 use super::own_cluster::OWN_SERVER_OUTSIDE;
-use super::trust::{DENIED, borrows_node_certificate, log_refusal};
+use super::trust::{borrows_node_certificate, log_refusal};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +137,8 @@ impl Forwarding {
         let (method, row) = (active.query.method.name, active.query.method.row());
         let caller = Arc::clone(&active.query.caller);
         if cx.leader.standing == Standing::Revoked && !row.is(methods::HoldfastHealth) {
-            return Next::fail(revoked(cx));
+            let (text, code) = revoked(cx);
+            return Next::Fail(text, code);
         }
         // The probes of a container ask for the leader.
         if row.is(methods::StatusLeader) && self.is_own_server_outside(cx.settings) {
@@ -145,21 +146,21 @@ impl Forwarding {
         }
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
-            return Next::fail(DENIED);
+            return Next::refuse(ErrorKind::Denied, PERMISSION_DENIED);
         }
         // Each retry is checked, since a certificate may be revoked or the servers turn out to be Nomad's meanwhile.
         if self.denies(cx, method, &caller, is_rpc) {
-            return Next::fail(DENIED);
+            return Next::refuse(ErrorKind::Denied, PERMISSION_DENIED);
         }
         if !self.watch_read(cx, id) {
-            return Next::fail(after_hold(cx.leader.view()));
+            return Next::after_hold(cx.leader.view());
         }
         let known = self.known_leader(cx);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let served = active.query.method.served(cx.settings.acl_enabled);
         if cx.leader.diverged && served != Access::Local {
             // R8.18: this server's state cannot be trusted.
-            return Next::fail(after_hold(cx.leader.view()));
+            return Next::after_hold(cx.leader.view());
         }
         let is_default_read = matches!(served, Access::Read | Access::LocalRegion) && !active.fields.allow_stale;
         let skips_replica = cx.leader.is_stuck && served == Access::Read && !active.fields.hop;
@@ -200,7 +201,8 @@ impl Forwarding {
             Decision::Region if cx.leader.awaits_admission => Next::Hold,
             Decision::Region => self.forward_to_region(cx, id),
             Decision::Hold => Next::Hold,
-            Decision::Refuse(text) => Next::fail(text),
+            Decision::NoLeader => Next::no_leader(),
+            Decision::NoRegion => Next::fail(NO_REGION),
             Decision::NoPathToRegion => no_path_to_region(cx, id),
         }
     }

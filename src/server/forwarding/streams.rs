@@ -15,7 +15,7 @@ use crate::consensus;
 use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::resumable::resumes;
 use crate::forward::retry;
-use crate::forward::route::{Decision, RouteStatus, route};
+use crate::forward::route::{Decision, NO_REGION, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
@@ -26,7 +26,6 @@ use crate::server::streams::{ServedStreams, lead};
 use crate::server::waiting::holding::{JITTER_FRACTION, loss_limit};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
-use crate::wire::class::{NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, text_at};
 
@@ -38,7 +37,7 @@ use super::callers::Note;
 use super::errors::{log_unknown_region, region_unreachable, revoked, too_many_waits};
 use super::node_search::SearchResult;
 use super::routing::may_have_new_token;
-use super::trust::{DENIED, NOT_A_MAP};
+use super::trust::NOT_A_MAP;
 
 /// Time allowed for opening a stream to another server.
 const OPEN_LIMIT: Duration = Duration::from_secs(11);
@@ -116,8 +115,10 @@ pub(in crate::server) enum StreamNext {
     Unreached(Arc<str>, String),
     /// End the call with this error.
     Refuse(String),
-    /// End the call with this error, and record the denial in the audit log.
-    Deny(String),
+    /// End the call because there is no leader.
+    NoLeader,
+    /// End the call as denied, and record that in the audit log.
+    Deny,
 }
 
 impl Forwarding {
@@ -131,7 +132,7 @@ impl Forwarding {
         let Some((conn, via, method, body)) = streams.starting(key) else { return StreamNext::Wait };
         if cx.leader.standing == Standing::Revoked {
             self.stop_waiting(cx, key);
-            return StreamNext::Refuse(revoked(cx).to_owned());
+            return StreamNext::Refuse(revoked(cx).0);
         }
         if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
@@ -140,7 +141,7 @@ impl Forwarding {
         }
         if caller_of_stream(cx, conn, &body).is_some_and(|caller| self.denies(cx, method.name, &caller, via == "rpc")) {
             self.stop_waiting(cx, key);
-            return StreamNext::Deny(with_status(403, DENIED));
+            return StreamNext::Deny;
         }
         let fields = route_fields(&body, 0).unwrap_or_default();
         let own = cx.settings.region.clone();
@@ -159,7 +160,7 @@ impl Forwarding {
         if lacks_news && !known.here && (fields.hop || resumes(&fields)) {
             // The forwarder tries another server.
             self.stop_waiting(cx, key);
-            return StreamNext::Refuse(NO_LEADER.to_owned());
+            return StreamNext::NoLeader;
         }
         let access = if needs_leader || lacks_news { Access::Write } else { method.access };
         match route(access, &fields, &own, known) {
@@ -206,9 +207,12 @@ impl Forwarding {
             // Followers may learn of a new leader before it is ready, and they do not retry a stream that it refuses.
             Decision::Hold if cx.leader.view().is_self => self.hold_stream(cx, streams, key),
             // The forwarder gets the handler's error.
-            Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(cx, key),
+            Decision::Hold | Decision::NoLeader | Decision::NoRegion if fields.hop && !known.is_barred => {
+                self.serve_stream(cx, key)
+            }
             Decision::Hold => self.hold_stream(cx, streams, key),
-            Decision::Refuse(text) => StreamNext::Refuse(text.to_owned()),
+            Decision::NoLeader => StreamNext::NoLeader,
+            Decision::NoRegion => StreamNext::Refuse(NO_REGION.to_owned()),
         }
     }
 
@@ -229,7 +233,7 @@ impl Forwarding {
         let since = self.stop_waiting(cx, key).unwrap_or(cx.now);
         let next = since + cx.settings.hold_timeout;
         if cx.now >= next || cx.shutdown.is_draining() {
-            return StreamNext::Refuse(NO_LEADER.to_owned());
+            return StreamNext::NoLeader;
         }
         let id = cx.writes.id_of(OwnProposal::StreamRead(key));
         cx.writes.send_input(consensus::Input::ReadIndex { id });
@@ -268,7 +272,7 @@ impl Forwarding {
         if !streams.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
             let lacks_news = cx.leader.lacks_news && streams.starting(key).is_some_and(|it| it.2.row().events);
             let is_barred = self.known_leader(cx).is_barred || cx.settings.is_relay() || lacks_news;
-            return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
+            return if is_barred { StreamNext::NoLeader } else { self.serve_stream(cx, key) };
         }
         let next = now + cx.rng.jitter(hold / JITTER_FRACTION);
         let waiting = PendingStream { ticket: None, to: "".into(), toward: StreamDestination::Nobody, since, next };
@@ -456,7 +460,7 @@ impl Forwarding {
     ) -> StreamNext {
         match verdict.to {
             Some(to) => self.open_stream(cx, streams, key, to, StreamDestination::Server(false)),
-            None => StreamNext::Refuse(verdict.error),
+            None => StreamNext::Refuse(verdict.errors.unwrap_or(verdict.no_path)),
         }
     }
 }

@@ -18,9 +18,6 @@ use crate::wire::caller::CallerNote;
 
 use super::Forwarding;
 
-/// The error for a call that the caller's certificate does not permit.
-pub(super) const DENIED: &str = "Permission denied";
-
 /// The error of a relay for a request that cannot take a note. The relay must not run the handler instead, as a server
 /// does, because it would serve any caller without a token.
 pub(super) const NOT_A_MAP: &str = "a relay cannot forward this request: its body must be a map";

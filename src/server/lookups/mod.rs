@@ -32,7 +32,7 @@ use crate::server::forwarding::Forwarding;
 use crate::server::tables::calls::{Origin, Step};
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER};
+use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::methods::{self};
 use crate::wire::patch::replace_fields;
 
@@ -328,7 +328,7 @@ impl Lookups {
         } else if now >= due + END_AFTER && reach == Reach::Nobody {
             // A server that is only slow keeps its time to answer.
             self.end(cx, forwarding, id, "failed");
-            cx.calls.fail(id, NO_LEADER);
+            cx.calls.resume(id, Next::no_leader());
         }
         None
     }

@@ -11,7 +11,7 @@ use crate::consensus::{self, Resolution};
 use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Written;
-use crate::wire::class::LEADERSHIP_LOST;
+use crate::wire::class::ErrorKind;
 use crate::wire::raft::disk::Shortage;
 
 use super::PeerEvent;
@@ -82,8 +82,8 @@ impl Peers {
                 Next::Answer(*reply)
             }
             Resolution::NotLeader => Next::Hold,
-            Resolution::Rejected(why) => Next::Fail(why),
-            Resolution::Unknown => Next::fail(LEADERSHIP_LOST),
+            Resolution::Rejected(kind, why) => Next::refuse(kind, why),
+            Resolution::Unknown => Next::leadership_lost(),
         };
         cx.calls.resume(call, next);
     }
@@ -107,8 +107,10 @@ impl Peers {
                 return Next::Wait;
             }
             ClusterChange::RotateSecret => {
-                let refusal = cx.space.refusal_from(Shortage::Exhausted);
-                return refusal.map_or_else(|| self.rotate_secret(cx, call, reply), Next::Fail);
+                let Some(text) = cx.space.refusal_from(Shortage::Exhausted) else {
+                    return self.rotate_secret(cx, call, reply);
+                };
+                return Next::refuse(ErrorKind::Overloaded, text);
             }
         };
         let server = cx.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
@@ -175,7 +177,7 @@ impl Change {
             Resolution::NotLeader => {
                 (Level::Info, format!("members of the cluster not changed, leadership lost: {what}"))
             }
-            Resolution::Rejected(why) => {
+            Resolution::Rejected(_, why) => {
                 (Level::Warn, format!("members of the cluster not changed: {what} error={why:?}"))
             }
             Resolution::Unknown => (Level::Warn, format!("members of the cluster may have changed: {what}")),

@@ -18,8 +18,8 @@ use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
+use crate::server::context::Next;
 use crate::state::{ApplyResult, State};
-use crate::wire::class::{LEADERSHIP_LOST, NO_LEADER};
 use crate::wire::entry::Command;
 use crate::wire::entry::key::RootKey;
 use crate::wire::msgpack::Bytes;
@@ -75,7 +75,7 @@ pub(in crate::server) enum KeyringAction {
     /// Start serving the calls that need keys, since the newest are in use.
     Serve,
     /// Fail the call that asked for a key, if it still waits.
-    Refuse(CallId, String),
+    Refuse(CallId, Next),
     /// Answer the call that asked for a key, if it still waits.
     Finish(CallId, Finish, Resolved),
     /// Log this line.
@@ -177,14 +177,15 @@ impl KeyManager {
     /// Fails the rotation because the new key could not be written to disk.
     pub(in crate::server) fn on_no_key(&mut self, error: &str) {
         if let Some(making) = self.rotation.take_if(|making| making.fresh.is_none()) {
-            self.actions.push_back(KeyringAction::Refuse(making.call, format!("cannot make a new key: {error}")));
+            let failure = Next::fail(format!("cannot make a new key: {error}"));
+            self.actions.push_back(KeyringAction::Refuse(making.call, failure));
         }
     }
 
     /// Finishes the rotation once the entry that adds the new key is resolved.
     pub(in crate::server) fn on_settled(&mut self, resolution: Resolution) {
         let Some(KeyRotation { call, finish, fresh, .. }) = self.rotation.take() else { return };
-        let text = match resolution {
+        let failure = match resolution {
             Resolution::Applied { index, result } => {
                 if let Some((signer, cipher)) = fresh.filter(|_| result == ApplyResult::Done) {
                     let text = format!("new key in use: key_id={} index={index}", signer.key_id());
@@ -192,17 +193,17 @@ impl KeyManager {
                 }
                 return self.actions.push_back(KeyringAction::Finish(call, finish, Resolved { index, result }));
             }
-            Resolution::NotLeader => NO_LEADER.to_owned(),
-            Resolution::Rejected(text) => text,
-            Resolution::Unknown => LEADERSHIP_LOST.to_owned(),
+            Resolution::NotLeader => Next::no_leader(),
+            Resolution::Rejected(kind, text) => Next::refuse(kind, text),
+            Resolution::Unknown => Next::leadership_lost(),
         };
-        self.actions.push_back(KeyringAction::Refuse(call, text));
+        self.actions.push_back(KeyringAction::Refuse(call, failure));
     }
 
     /// Fails the rotation in progress if its deadline has passed.
     pub(in crate::server) fn on_due(&mut self, now: Instant) {
         if let Some(making) = self.rotation.take_if(|making| making.deadline <= now) {
-            self.actions.push_back(KeyringAction::Refuse(making.call, "a new key was not made in time".to_owned()));
+            self.actions.push_back(KeyringAction::Refuse(making.call, Next::fail("a new key was not made in time")));
         }
     }
 }

@@ -62,7 +62,7 @@ pub(in crate::server) struct Verdict {
     pub(in crate::server) request: RelayRequest,
     /// The caller's name for the audit log.
     pub(in crate::server) accessor: String,
-    pub(in crate::server) result: Result<(), String>,
+    pub(in crate::server) result: Result<(), (ErrorKind, String)>,
 }
 
 /// Begins to authorize a call that asks the relay for `request`. Returns `None` if the servers are asked.
@@ -78,7 +78,7 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
     }
     let accessor = if token_of(&active.query).is_empty() { ANONYMOUS } else { UNKNOWN };
     if request.is_local_only() && !active.query.caller.peer.ip().to_canonical().is_loopback() {
-        return decided(accessor, Err(with_status(403, NOT_LOCAL)));
+        return decided(accessor, Err((ErrorKind::Denied, with_status(403, NOT_LOCAL))));
     }
     accessor.clone_into(&mut active.accessor);
     ask(cx, id, api::served(methods::AclWhoAmI))
@@ -103,18 +103,15 @@ pub(in crate::server) fn on_answer(
                 Ok(())
             }
             // The caller is a node or a workload.
-            None => Err(PERMISSION_DENIED.to_owned()),
+            None => Err((ErrorKind::Denied, PERMISSION_DENIED.to_owned())),
         },
         ReplyResult::Body(_) => Ok(()),
-        _ if kind.rejects_token() => Err(PERMISSION_DENIED.to_owned()),
-        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => Err(with_status(
-            503,
-            format_args!(
-                "the servers cannot check the token ({}); root and the relay's user need none on the \
-             relay's Unix socket, and SIGHUP reloads the relay",
-                without_prefixes(text)
-            ),
-        )),
+        _ if kind.rejects_token() => Err((ErrorKind::Denied, PERMISSION_DENIED.to_owned())),
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
+            let remedy = "root and the relay's user need none on the relay's Unix socket, and SIGHUP reloads the relay";
+            let text = format!("the servers cannot check the token ({}); {remedy}", without_prefixes(text));
+            Err((ErrorKind::Other, with_status(503, text)))
+        }
     };
 
     Some(Verdict { request, accessor: std::mem::take(&mut active.accessor), result })

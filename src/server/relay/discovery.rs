@@ -36,7 +36,6 @@ use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
-use crate::wire::class::says_closed_unanswered;
 use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::methods::{self};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
@@ -348,7 +347,6 @@ impl Discovery {
                 return None;
             }
             Err(refusal) => {
-                self.is_turned_away |= says_closed_unanswered(&refusal.text);
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
                 self.warn_once(now, outputs, Cause::Dialled, to, text);
                 self.nomad_addresses.remove(to);

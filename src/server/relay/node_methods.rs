@@ -73,7 +73,9 @@ impl NodeMethods {
         let streaming = StreamingMethod {
             name,
             access,
-            run: |request, _, _| StreamOutcome::Refuse(api::stream_error(request.method, NO_PATH)),
+            run: |request, _, _| {
+                StreamOutcome::Refuse(api::stream_error(request.method, NO_PATH), ErrorKind::NoPathToNode)
+            },
             may_go_on: |_, _, _| true,
         };
         Ok(self.by_name.entry(name).or_insert(Box::leak(Box::new(Stub { unary, streaming }))))

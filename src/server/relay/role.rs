@@ -119,6 +119,7 @@ impl RelayRole {
                 if matches!(how, OutboundResult::Lost | OutboundResult::Unsent { had_connection: true, .. }) {
                     self.discovery.on_query_lost(nth);
                 }
+                self.discovery.is_turned_away |= matches!(how, OutboundResult::Unsent { is_turned_away: true, .. });
                 let result = how.answer();
                 if result.is_err() || !self.discovery.reaches_a_server(&forwarding.servers) {
                     // The server may come back with other rules.

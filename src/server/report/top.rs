@@ -41,7 +41,7 @@ impl TopCalls {
         let Some(query) = cx.calls.active(id).map(|active| active.query.clone()) else { return Next::Wait };
         let TopRequest { local, query: options } = TopRequest::from_bytes(&query.body).unwrap_or_default();
         if !local && self.0.len() >= PENDING_MAX {
-            return Next::Fail(with_status(429, "too many calls wait for the counts of the other servers"));
+            return Next::fail(with_status(429, "too many calls wait for the counts of the other servers"));
         }
         let region = cx.settings.region.clone();
         let options = QueryOptions { region: region.clone(), auth_token: options.auth_token, ..Default::default() };

@@ -40,6 +40,7 @@ use crate::forward::resumable::{self, ResumableStream};
 use crate::server::budget::pool::Claim;
 use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::body::query::route_fields;
+use crate::wire::class::NO_LEADER;
 use crate::wire::msgpack::Msg;
 
 use self::context::StreamContext;
@@ -267,7 +268,7 @@ impl ServedStreams {
         let (early, finished, is_passed_on, resumes) = match &mut served.kind {
             StreamKind::Starting { body, base, early, finished } => {
                 let fields = route_fields(body, *base).unwrap_or_default();
-                served.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
+                served.granted = (!matches!(outcome, StreamOutcome::Refuse(..))).then(|| Arc::clone(body));
                 // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
                 // note.
                 (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), resumable::resumes(&fields))
@@ -278,7 +279,7 @@ impl ServedStreams {
             cx.with_conn(conn, |now, c| c.consumed(now, stream, early.len()));
         }
         match outcome {
-            StreamOutcome::Refuse(message) => self.send_last(cx, key, message.into()),
+            StreamOutcome::Refuse(message, _) => self.send_last(cx, key, message.into()),
             StreamOutcome::Events(filter) => {
                 let (position, gap) = self.events.begin(filter.index);
                 let seen = self.events.index_before(position).unwrap_or_default();
@@ -371,12 +372,18 @@ impl ServedStreams {
 
     /// Ends a stream with an error, in the wrapper of its method. During a voluntary move, ends only the move.
     pub(super) fn refuse(&mut self, cx: &mut StreamContext<'_>, key: Key, text: &str) {
-        if self.give_up_move(cx, key, text) {
-            return;
-        }
-        let Some(served) = self.by_key.get(key) else { return };
-        let message = stream_error(served.method.name, text);
-        self.send_last(cx, key, message.into());
+        self.end_with(cx, key, text, Some(text));
+    }
+
+    /// Like [`Self::refuse`]. A move keeps the error of its last attempt as its cause.
+    pub(super) fn refuse_without_leader(&mut self, cx: &mut StreamContext<'_>, key: Key) {
+        self.end_with(cx, key, NO_LEADER, None);
+    }
+
+    fn end_with(&mut self, cx: &mut StreamContext<'_>, key: Key, text: &str, cause: Option<&str>) {
+        let stays = self.give_up_move(cx, key, cause);
+        let Some(served) = self.by_key.get(key).filter(|_| !stays) else { return };
+        self.send_last(cx, key, stream_error(served.method.name, text).into());
     }
 
     pub(super) fn on_bytes(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {

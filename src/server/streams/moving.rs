@@ -19,7 +19,6 @@ use crate::forward::preview::{Defect, Preview};
 use crate::forward::resumable::ResumableStream;
 use crate::server::conns::StreamUse;
 use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
-use crate::wire::class::{ErrorKind, NO_LEADER};
 
 use super::bridge::Bridge;
 use super::context::StreamContext;
@@ -313,7 +312,7 @@ impl ServedStreams {
                 self.pump(cx, key);
                 cx.now
             }
-            _ if moving.deadline <= cx.now => return self.refuse(cx, key, NO_LEADER),
+            _ if moving.deadline <= cx.now => return self.refuse_without_leader(cx, key),
             Step::Backoff(until) if cx.now < *until => moving.deadline.min(*until),
             Step::Backoff(_) => {
                 moving.step = Step::Opening(resumable.request(), resumable.seen());
@@ -386,11 +385,12 @@ impl ServedStreams {
         self.on_bridge_bytes(cx, key, true, preview.into_bytes());
     }
 
-    /// Gives up a stream's move, if it has one, because of `error`. Returns `true` if the old server keeps the stream.
-    pub(super) fn give_up_move(&mut self, cx: &mut StreamContext<'_>, key: Key, error: &str) -> bool {
+    /// Gives up a stream's move, if it has one, because of `error` or else of its last attempt. Returns `true` if the
+    /// old server keeps the stream.
+    pub(super) fn give_up_move(&mut self, cx: &mut StreamContext<'_>, key: Key, error: Option<&str>) -> bool {
         let Some(served) = self.by_key.get_mut(key) else { return false };
         let Some(moving) = served.take_move(cx) else { return false };
-        let error = if ErrorKind::of_own(error) == ErrorKind::NoLeader { moving.last_error.as_str() } else { error };
+        let error = error.unwrap_or(&moving.last_error);
         let stays = moving.reason == MoveReason::Voluntary;
         if stays {
             let error = format!("given up, the stream stays: {error}");

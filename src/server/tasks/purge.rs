@@ -107,7 +107,7 @@ impl NodePurge {
                     self.next = self.next.map(|next| next.min(at.now + BATCH_PAUSE));
                 }
             }
-            Resolution::Rejected(why) if !std::mem::replace(&mut self.has_logged_refusal, true) => {
+            Resolution::Rejected(_, why) if !std::mem::replace(&mut self.has_logged_refusal, true) => {
                 actions.push_back(TaskAction::Log(Level::Warn, format!("nodes that are down cannot be purged: {why}")));
             }
             _ => {}

@@ -289,7 +289,7 @@ impl Reencryption {
                 (self.backoff.failures, self.is_blocked) = (0, false);
                 self.go_on(actions);
             }
-            Resolution::Rejected(error) => {
+            Resolution::Rejected(_, error) => {
                 if self.backoff.failures == 0 {
                     actions
                         .push_back(TaskAction::Log(Level::Warn, format!("re-encryption is paused: error={error:?}")));

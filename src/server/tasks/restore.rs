@@ -32,7 +32,7 @@ use crate::state::snapshot::summary::{Summary, first_pass};
 use crate::state::{ApplyResult, State, snapshot};
 use crate::wire::archive::{MAX_ARCHIVE_BYTES, Meta};
 use crate::wire::body::operator::{SnapshotBeforeRestore, SnapshotRestoreRequest};
-use crate::wire::class::NO_LEADER;
+use crate::wire::class::{Class, NO_LEADER};
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::Bytes;
@@ -245,7 +245,7 @@ pub(in crate::server) enum RestoreAction {
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
-    Ended(Option<Key>, RestoreResult<Restored>),
+    Ended(Option<Key>, RestoreResult<Restored>, Class),
     /// Send this result to the caller and do nothing else, since nothing was changed.
     Tell(Key, RestoreResult<Restored>),
 }
@@ -402,7 +402,7 @@ impl Restores {
             Ok(file) => writing.backup = Some(writing.plan.way_back(file)),
             Err(why) => {
                 let refusal = backup::refusal(&writing.plan.leader, &why);
-                return self.actions.push_back(RestoreAction::Ended(caller, Err(refusal)));
+                return self.actions.push_back(RestoreAction::Ended(caller, Err(refusal), Class::Refused));
             }
         }
         self.current = Some(Restore { caller, options, phase: Phase::Writing(writing) });
@@ -474,16 +474,21 @@ impl Restores {
             Resolution::Unknown if ending => {
                 let saved =
                     writing.backup.take().map(|it| format!("; {} has the earlier state in {}", it.server, it.file));
-                self.end(Err((500, format!("{UNKNOWN}{}", saved.unwrap_or_default()))));
+                self.end_in(Class::OutcomeUnknown, Err((500, format!("{UNKNOWN}{}", saved.unwrap_or_default()))));
             }
             Resolution::NotLeader | Resolution::Unknown => self.end(Err((500, LOST.to_owned()))),
-            Resolution::Rejected(text) => self.end(Err((500, format!("{RESTORE_FAILED}{text}")))),
+            Resolution::Rejected(_, text) => self.end(Err((500, format!("{RESTORE_FAILED}{text}")))),
         }
     }
 
     fn end(&mut self, result: RestoreResult<Restored>) {
+        self.end_in(Class::Refused, result);
+    }
+
+    /// Like [`Self::end`], with the class of the error.
+    fn end_in(&mut self, class: Class, result: RestoreResult<Restored>) {
         if let Some(restore) = self.current.take() {
-            self.actions.push_back(RestoreAction::Ended(restore.caller, result));
+            self.actions.push_back(RestoreAction::Ended(restore.caller, result, class));
         }
     }
 }

@@ -394,6 +394,16 @@ fn refused_streams_and_calls_share_one_audit_line_in_ten_seconds() {
 }
 
 #[test]
+fn a_stream_that_is_denied_for_lack_of_a_certificate_is_audited() {
+    let (mut rig, auth_token) = audited();
+    rig.server.settings.certificates.requires_certificate = true;
+    let conn = save_snapshot(&mut rig, auth_token);
+    assert!(String::from_utf8_lossy(&rig.received(conn)).contains("Permission denied"));
+    let line = last_line(&rig);
+    assert_eq!([&line["method"], &line["result"]], ["Operator.SnapshotSave", "refused"]);
+}
+
+#[test]
 fn a_snapshot_is_not_sent_if_its_token_is_deleted_during_the_wait() {
     for is_deleted in [false, true] {
         let (mut rig, auth_token) = audited();

@@ -97,7 +97,7 @@ fn a_call_is_held_until_its_time_is_over() {
     assert!(matches!(holding::hold(context!(t, NOW), id, RouteStatus::default()), Next::Wait));
     assert_eq!(t.calls.all_held(), [id]);
     assert!(
-        matches!(holding::hold(context!(t, end), id, RouteStatus::default()), Next::Fail(text) if text == NO_LEADER)
+        matches!(holding::hold(context!(t, end), id, RouteStatus::default()), Next::Fail(text, _) if text == NO_LEADER)
     );
 }
 

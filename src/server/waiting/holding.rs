@@ -9,7 +9,7 @@ use crate::api::{Access, Ctx};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
-use crate::forward::route::{RouteStatus, after_hold};
+use crate::forward::route::RouteStatus;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Step};
@@ -55,7 +55,7 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
     // The forwarder holds such a write itself. It would give up waiting for this server, and not know the outcome.
     let is_misdirected = active.fields.hop && active.query.method.access == Access::Write && !leader.is_self;
     if now >= deadline || given_up || is_misdirected {
-        return Next::fail(after_hold(leader));
+        return Next::after_hold(leader);
     }
     if !active.was_held {
         cx.outputs.metrics.count(Id::Holds);
@@ -83,7 +83,7 @@ pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Nex
     // A forwarder limits only the wait for a leader.
     let deadline = since + if has_leader { cx.settings.hold_timeout } else { timeout_of(active, cx.settings) };
     if cx.now >= deadline || draining {
-        return Next::fail(after_hold(leader));
+        return Next::after_hold(leader);
     }
     let deadline = if cx.now < since + CATCH_UP_LIMIT { deadline.min(since + CATCH_UP_LIMIT) } else { deadline };
     cx.calls.enter(id, Step::CatchingUp { deadline });

@@ -233,7 +233,7 @@ impl LockQueue {
         let place = (queue.namespace, queue.path);
         let deadline = match self.join(cx, id, &place, queue.wait, true) {
             Ok(deadline) => deadline,
-            Err(text) => return cx.calls.resume(id, Next::Fail(text)),
+            Err(text) => return cx.calls.resume(id, Next::fail(text)),
         };
         self.wait_in_queue(cx, id, deadline);
         if draining || deadline <= cx.now {

@@ -11,7 +11,7 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::query::route_fields;
-use crate::wire::class::{ErrorKind, NO_LEADER};
+use crate::wire::class::ErrorKind;
 
 use super::ahead::AheadIndexes;
 use super::holding::JITTER_FRACTION;
@@ -282,7 +282,7 @@ impl Parking {
     pub(in crate::server) fn cut_short(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Option<Next> {
         self.unpark(cx, id).then(|| match cx.calls.active(id) {
             // The server or relay that forwarded the call retries it elsewhere for the remaining time.
-            Some(active) if active.fields.caller.is_some() => Next::fail(NO_LEADER),
+            Some(active) if active.fields.caller.is_some() => Next::no_leader(),
             _ => Next::Run,
         })
     }

@@ -7,6 +7,7 @@ use crate::base::id::CallId;
 use crate::consensus::{Notice, Proposal, Resolution};
 use crate::state::State;
 use crate::wire::body::session::{STAMP, WriteStamp};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::entry::Entry;
 use crate::wire::msgpack::{Decoder, Msg};
@@ -94,7 +95,10 @@ impl SessionMutants {
             }
         }
         for id in std::mem::take(&mut self.refused) {
-            notices.push(Notice::Resolved { id, resolution: Resolution::Rejected("no session".to_owned()) });
+            notices.push(Notice::Resolved {
+                id,
+                resolution: Resolution::Rejected(ErrorKind::Other, "no session".to_owned()),
+            });
         }
         for (place, id) in std::mem::take(&mut self.waiting) {
             match self.places.get(&place) {

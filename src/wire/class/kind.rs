@@ -1,7 +1,7 @@
 //! The kind of an error, by which servers choose an HTTP status, an audit line and their health.
 //!
-//! An error's text may quote its caller, so a handler states the kind, and servers pass it on beside the text. Only
-//! errors that arrive without a kind are looked up here.
+//! An error's text may quote its caller, so whoever makes an error states its kind, and servers pass it on beside the
+//! text. Only stored results, and errors that arrive without a kind, are looked up here.
 
 use super::{
     Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
@@ -102,7 +102,8 @@ const JOBS_DISABLED: &str = "Job registration, dispatch, and scale are disabled 
 const FILTER_CONFLICT: &str = "Filter expression cannot be used with other filter parameters";
 const UNKNOWN_METHOD: &str = "rpc: can't find ";
 
-/// The beginnings of holdfast's errors. A caller's input never stands at the start of an error.
+/// The beginnings of errors that are stored, or are sent without a kind to callers that speak like Nomad's. A caller's
+/// input never stands at the start of an error.
 const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("Permission denied: a relay ", ErrorKind::Denied),
     (EXPIRED_TOKEN, ErrorKind::ExpiredToken),
@@ -167,8 +168,8 @@ impl ErrorKind {
         }
     }
 
-    /// Returns the kind of a text that holdfast has written, such as a stored result.
-    pub(crate) fn of_own(text: &str) -> ErrorKind {
+    /// Returns the kind of an error that the state has returned or stored. A replay depends on its text alone.
+    pub(crate) fn of_stored(text: &str) -> ErrorKind {
         let bare = without_position(without_prefixes(text));
         if bare == PERMISSION_DENIED {
             return ErrorKind::Denied;
@@ -179,7 +180,7 @@ impl ErrorKind {
     /// Returns the kind of an error from any server that has sent only its text.
     pub(crate) fn of_foreign(text: &str) -> ErrorKind {
         let bare = without_prefixes(text);
-        match ErrorKind::of_own(text) {
+        match ErrorKind::of_stored(text) {
             // The cause that such an error quotes says nothing about an earlier attempt.
             ErrorKind::Other if !bare.starts_with(OUTCOME_UNKNOWN) => {
                 WRAPPED.iter().find(|(part, at, _)| at.finds(part, bare)).map_or(ErrorKind::Other, |(.., kind)| *kind)
@@ -220,9 +221,9 @@ pub(crate) struct ErrorCode {
 }
 
 impl ErrorCode {
-    /// Returns the code of an error that a server has written outside a handler.
-    pub(crate) fn of_own(text: &str) -> ErrorCode {
-        ErrorCode { class: Class::of_text(text), kind: ErrorKind::of_own(text) }
+    /// Returns the code of an error that the state has returned or stored.
+    pub(crate) fn of_stored(text: &str) -> ErrorCode {
+        ErrorCode { class: Class::of_text(text), kind: ErrorKind::of_stored(text) }
     }
 
     /// Returns the code of an error from any server that has sent only its text.
@@ -260,7 +261,7 @@ mod tests {
     #[test]
     fn a_text_of_holdfast_has_the_kind_of_its_beginning_whatever_it_quotes() {
         for quoted in BEGINNINGS.iter().map(|(text, _)| text).chain(WRAPPED.iter().map(|(text, ..)| text)) {
-            assert_eq!(ErrorKind::of_own(&format!("no role {quoted}")), ErrorKind::Other);
+            assert_eq!(ErrorKind::of_stored(&format!("no role {quoted}")), ErrorKind::Other);
             assert_eq!(ErrorKind::of_foreign(&format!("invalid scheduler algorithm: {quoted}")), ErrorKind::Malformed);
             assert_eq!(ErrorKind::of_foreign(&format!("{OUTCOME_UNKNOWN}: {quoted}")), ErrorKind::Other);
         }

@@ -1,6 +1,6 @@
 //! Classifies the texts that reach a server without a kind: stored results, and refusals on links between servers.
 
-use super::{LEADERSHIP_LOST, OUTCOME_UNKNOWN, without_position, without_prefixes};
+use super::{without_position, without_prefixes};
 
 /// Suffix of the state's error for deleting a namespace that has variables.
 pub(crate) const HAS_VARIABLES: &str = "has variables associated with it";
@@ -18,11 +18,6 @@ pub(crate) fn says_path_is_invalid(text: &str) -> bool {
 /// Returns the rest of an error which says that the ACLs have been bootstrapped before. It has the reset index.
 pub(crate) fn after_bootstrap_is_done(text: &str) -> Option<&str> {
     text.strip_prefix("ACL bootstrap already done")
-}
-
-/// Returns whether this server's own error leaves open that the write is applied.
-pub(crate) fn says_write_may_apply(text: &str) -> bool {
-    text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)
 }
 
 /// The error of a batch whose first attempt has not been applied.

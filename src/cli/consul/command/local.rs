@@ -13,7 +13,7 @@ use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION};
 use crate::cli::consul::check::findings;
 use crate::cli::{Exit, Failure, output};
 use crate::config::consul::ConsulSources;
-use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, UNKNOWN_NAME, Verdict};
+use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, Verdict};
 use crate::edge::node::services_dir;
 use crate::edge::sys::{child, entropy};
 
@@ -62,14 +62,14 @@ fn validate(line: &Line, streams: &mut Streams<'_>) -> Ended {
     // A container cannot start with these, while a machine may not read them at all.
     let (mut all, in_container) = (findings(&files), ConsulSettings::read_all(Mode::Agent, &files).findings);
     for stop in in_container.into_iter().filter(|it| matches!(it.verdict, Verdict::Refused | Verdict::Protection)) {
-        all.retain(|it| it.place != stop.place || it.detail == UNKNOWN_NAME);
+        all.retain(|it| it.place != stop.place || it.verdict == Verdict::Unknown);
         all.push(stop);
     }
     let describe = |Finding { place, detail, .. }: &Finding| {
         let parts = [place.position(), place.subject.clone(), detail.clone()];
         output::clean(&Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join(": "))
     };
-    let is_fault = |it: &Finding| it.verdict == Verdict::Refused || it.detail == UNKNOWN_NAME;
+    let is_fault = |it: &Finding| matches!(it.verdict, Verdict::Refused | Verdict::Unknown);
     let (faults, losses): (Vec<_>, Vec<_>) = all.into_iter().filter(|it| it.verdict.is_loss()).partition(is_fault);
     if !faults.is_empty() {
         return Err(invalid(Vec::from_iter(faults.iter().map(describe)).join("\n")));

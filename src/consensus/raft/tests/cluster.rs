@@ -19,6 +19,7 @@ use crate::base::time::Instant;
 use crate::consensus::raft::io::{self, MemberChange, Persist};
 use crate::consensus::{Input, LEASE_FOR_EVER, Limits, Membership, Notice, Replica, Resolution};
 use crate::state::State;
+use crate::wire::class::ErrorKind;
 use crate::wire::raft::RaftMessage;
 
 const STEP: Duration = Duration::from_millis(5);
@@ -314,8 +315,8 @@ impl World {
                 Resolution::Applied { index, result } => {
                     return Resolution::Applied { index: *index, result: result.clone() };
                 }
-                Resolution::Rejected(why) if !why.contains("behind") && !why.contains("way") => {
-                    return Resolution::Rejected(why.clone());
+                Resolution::Rejected(_, why) if !why.contains("behind") && !why.contains("way") => {
+                    return Resolution::Rejected(ErrorKind::Other, why.clone());
                 }
                 _ => self.run(Duration::from_millis(300)),
             }
@@ -339,7 +340,7 @@ impl World {
         for (call, ended) in &self.ended {
             match ended {
                 Resolution::Applied { .. } => assert!(has(*call), "{call} was acknowledged and is lost"),
-                Resolution::NotLeader | Resolution::Rejected(_) => assert!(!has(*call), "{call} did not happen"),
+                Resolution::NotLeader | Resolution::Rejected(..) => assert!(!has(*call), "{call} did not happen"),
                 Resolution::Unknown => {}
             }
         }
@@ -414,9 +415,9 @@ fn members_are_added_promoted_and_removed() {
             world.step();
         }
         world.start(4);
-        assert!(matches!(world.change(1, MemberChange::Promote(id(4))), Resolution::Rejected(_)), "no member");
+        assert!(matches!(world.change(1, MemberChange::Promote(id(4))), Resolution::Rejected(..)), "no member");
         assert!(matches!(world.change(2, MemberChange::AddLearner(id(4))), Resolution::Applied { .. }));
-        assert!(matches!(world.change(3, MemberChange::AddLearner(id(4))), Resolution::Rejected(_)), "twice");
+        assert!(matches!(world.change(3, MemberChange::AddLearner(id(4))), Resolution::Rejected(..)), "twice");
         world.run(Duration::from_secs(2));
         assert!(matches!(world.change(4, MemberChange::Promote(id(4))), Resolution::Applied { .. }));
         let leader = world.elect();

@@ -322,7 +322,7 @@ fn expired_proposal_is_rejected_and_not_written() {
         .try_iter()
         .flatten()
         .filter_map(|notice| match notice {
-            Notice::Resolved { id, resolution: Resolution::Rejected(why) } => {
+            Notice::Resolved { id, resolution: Resolution::Rejected(_, why) } => {
                 assert_eq!(why, "the write waited longer than 30 s for the log");
                 Some((id.0, false))
             }

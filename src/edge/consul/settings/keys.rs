@@ -79,7 +79,9 @@ pub(in crate::edge) fn translate(
     for finding in &consul.findings {
         match finding.verdict {
             Verdict::Served | Verdict::Taken | Verdict::Unneeded => {}
-            Verdict::Replaced | Verdict::Lost | Verdict::Changed => it.warnings.push(finding.message()),
+            Verdict::Replaced | Verdict::Lost | Verdict::Unknown | Verdict::Changed => {
+                it.warnings.push(finding.message())
+            }
             Verdict::Protection | Verdict::Refused => errors.push(finding.message()),
         }
     }

@@ -16,5 +16,5 @@ mod values;
 
 pub(crate) use self::access::{LocalTokens, is_storable};
 pub(crate) use self::read::Finding;
-pub(crate) use self::table::{Mode, UNKNOWN_NAME, Verdict, switches};
+pub(crate) use self::table::{Mode, Verdict, switches};
 pub(crate) use self::values::{ConsulSettings, quoted};

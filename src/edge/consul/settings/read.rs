@@ -47,7 +47,7 @@ impl Finding {
     pub(crate) fn message(&self) -> String {
         self.place.message(&match self.verdict {
             Verdict::Replaced => format!("ignored; in its place, holdfast has {}", self.detail),
-            Verdict::Lost => format!("ignored: {}", self.detail),
+            Verdict::Lost | Verdict::Unknown => format!("ignored: {}", self.detail),
             _ => self.detail.clone(),
         })
     }

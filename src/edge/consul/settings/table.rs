@@ -25,6 +25,8 @@ pub(crate) enum Verdict {
     Unneeded,
     /// holdfast lacks the feature.
     Lost,
+    /// Neither holdfast nor Consul has the setting.
+    Unknown,
     /// holdfast has the feature, but does not do what the value asks for.
     Changed,
     /// The setting restricts who may call, and holdfast cannot do that. Its loss stops a join or a start.
@@ -39,12 +41,12 @@ impl Verdict {
             Verdict::Served => "served",
             Taken | Replaced => "replaced",
             Unneeded => "unneeded",
-            Lost | Changed | Protection | Verdict::Refused => "lost",
+            Lost | Verdict::Unknown | Changed | Protection | Verdict::Refused => "lost",
         }
     }
 
     pub(crate) fn is_loss(self) -> bool {
-        self.word() == "lost"
+        !matches!(self, Verdict::Served | Taken | Replaced | Unneeded)
     }
 }
 
@@ -152,9 +154,7 @@ impl Setting {
 
 static UNKNOWN: Setting = row("", Block, NOT_CONSULS);
 
-/// The reason for a name that no row has. The rows cover the settings of Consul from 1.7 to 2.0.
-pub(crate) const UNKNOWN_NAME: &str = "neither holdfast nor Consul 2.0 has such a setting";
-const NOT_CONSULS: Ruling = (Lost, UNKNOWN_NAME);
+const NOT_CONSULS: Ruling = (Verdict::Unknown, "neither holdfast nor Consul 2.0 has such a setting");
 const NO_SUCH: Ruling = (Lost, "holdfast has no such setting");
 const NO_FEATURE: Ruling = (Unneeded, "holdfast has no such feature");
 const NO_GOSSIP: Ruling = (Unneeded, "there is no gossip");

@@ -25,7 +25,7 @@ impl Server {
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
         if active.query.body.len() > SCANNED_BYTES_MAX {
             let text = with_status(400, format_args!("a command to a relay is limited to {SCANNED_BYTES_MAX} bytes"));
-            return Some(if request == RelayRequest::Ping { Next::Run } else { Next::Fail(text) });
+            return Some(if request == RelayRequest::Ping { Next::Run } else { Next::fail(text) });
         }
         let verdict = authorization::begin(context!(self, now), id, request);
         Some(verdict.map_or(Next::Wait, |verdict| self.on_verdict(now, id, verdict)))
@@ -52,14 +52,15 @@ impl Server {
 
     fn on_verdict(&mut self, now: Instant, id: CallId, Verdict { request, accessor, result }: Verdict) -> Next {
         let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return Next::Wait };
-        let result = result.and_then(|()| self.serve_relay_request(now, request, &query));
-        let error = result.as_ref().err().map_or("", String::as_str);
+        let result =
+            result.and_then(|()| self.serve_relay_request(now, request, &query).map_err(|it| (ErrorKind::Other, it)));
+        let error = result.as_ref().err().map_or("", |(_, text)| text);
         // The web UI and the `nomad` CLI read the configuration routinely, so that is audited only if it is refused.
         let is_routine = request == RelayRequest::AgentSelf && error.is_empty();
         if !is_routine && !matches!(request, RelayRequest::Ping | RelayRequest::Health) {
-            audit::relay_command(context!(self, now), id, accessor, error);
+            audit::relay_command(context!(self, now), id, accessor, Some(error));
         }
-        result.map_or_else(Next::fail, Next::Answer)
+        result.map_or_else(|(kind, text)| Next::refuse(kind, text), Next::Answer)
     }
 
     /// Carries out a request that has been allowed.

@@ -178,7 +178,7 @@ impl Server {
 
     fn end_membership_call(&mut self, now: Instant, id: CallId, result: Result<(), String>) {
         let Some(accessor) = self.calls.active(id).map(|active| std::mem::take(&mut active.accessor)) else { return };
-        audit::relay_command(context!(self, now), id, accessor, result.as_ref().err().map_or("", String::as_str));
+        audit::relay_command(context!(self, now), id, accessor, Some(result.as_ref().err().map_or("", String::as_str)));
         let done = |()| ReplyResult::Body(CatalogResponse::default().to_shared());
         self.calls.resume(id, Next::Answer(Reply::of(result.map_or_else(ReplyResult::Error, done))));
     }

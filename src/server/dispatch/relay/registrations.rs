@@ -21,7 +21,7 @@ use crate::server::tables::calls::{Call, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{PermissionQuery, ServicePermissions};
-use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
+use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::text_at;
 
@@ -124,7 +124,7 @@ impl Server {
     pub(in crate::server::dispatch) fn abandon_registration(&mut self, now: Instant, id: CallId) {
         let accessor = self.relay.as_mut().and_then(|relay| relay.agent.changes.forget(id));
         if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
-            audit::relay_command(context!(self, now), id, accessor, OUTCOME_UNKNOWN);
+            audit::relay_command(context!(self, now), id, accessor, None);
         }
     }
 
@@ -139,7 +139,7 @@ impl Server {
                 let Query { body, caller, .. } = active.query.clone();
                 if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                     let error = result.as_ref().err().map_or("", String::as_str);
-                    audit::relay_command(context!(self, now), id, accessor, error);
+                    audit::relay_command(context!(self, now), id, accessor, Some(error));
                 }
                 let filter = text_at(&body, &["Filter"]).unwrap_or_default().trim();
                 match result {

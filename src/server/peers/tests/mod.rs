@@ -34,6 +34,7 @@ use crate::server::calls::run::run_job;
 use crate::server::io::{ClusterOutput, Input, Listener, Output, Settings};
 use crate::server::tests::rig::{pkcs8, settings};
 use crate::state::{State, snapshot};
+use crate::wire::class::ErrorKind;
 use crate::wire::entry::Command;
 use crate::wire::raft::KeyFile;
 
@@ -277,7 +278,7 @@ impl World {
     fn consensus(&mut self, n: usize, input: consensus::Input) {
         let (now, wall) = (self.now, self.wall());
         if let (consensus::Input::Raft(raft::Input::ChangeMember { id, .. }), true) = (&input, self.refuse_changes) {
-            let resolution = Resolution::Rejected("leadership is being handed over".to_owned());
+            let resolution = Resolution::Rejected(ErrorKind::Other, "leadership is being handed over".to_owned());
             let notices = vec![Notice::Resolved { id: *id, resolution }];
             return self.schedule(n, Event::Input(Input::Notices(notices)));
         }

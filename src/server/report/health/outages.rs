@@ -188,14 +188,8 @@ impl Outages {
         }
     }
 
-    /// Notes that the log rejected a call's entry. Only an entry that is too large is the caller's fault.
-    pub(in crate::server) fn on_rejected(&mut self, now: Instant, call: &ActiveCall, text: &str) {
-        if ErrorKind::of_own(text) != ErrorKind::EntryTooLarge {
-            self.on_refusal(now, call);
-        }
-    }
-
-    fn on_refusal(&mut self, now: Instant, call: &ActiveCall) {
+    /// Notes that this server or its log has turned down a valid call.
+    pub(in crate::server) fn on_refusal(&mut self, now: Instant, call: &ActiveCall) {
         self.refusals.fail(now, now);
         self.refused_method = call.query.method.name;
     }

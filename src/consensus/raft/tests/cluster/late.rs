@@ -30,7 +30,7 @@ fn late_timeout_now_message_does_not_break_the_lease() {
         // The target receives nothing else either; the others elect one of them.
         world.cut = vec![to];
         world.run(Duration::from_secs(4));
-        assert!(matches!(world.other_ends[&1_000_001], Resolution::Rejected(_)), "{:?}", world.other_ends);
+        assert!(matches!(world.other_ends[&1_000_001], Resolution::Rejected(..)), "{:?}", world.other_ends);
         let next = world.elect();
         let new_term = world.rig(next).replica.leadership().term;
         assert!(new_term > term, "whoever gave the right away leads no more in that term");

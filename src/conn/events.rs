@@ -164,6 +164,7 @@ impl Refusal {
     }
 }
 
+#[cfg(test)]
 impl From<&str> for Refusal {
     fn from(text: &str) -> Refusal {
         Refusal { text: text.to_owned(), class: Class::of_text(text), kind: ErrorKind::of_foreign(text) }
@@ -177,11 +178,9 @@ pub enum Answer<'a> {
     Body(&'a [u8]),
     /// An error text. The stream stays usable.
     Error(&'a str),
-    /// An error text and its class, for a peer that understands the class field. The stream stays usable.
-    Classed(&'a str, Class),
     /// An error text, after which the stream is closed (unknown method, undecodable arguments).
     LastError(&'a str),
-    /// Like [`Answer::Classed`], also with the error's kind.
+    /// An error with its class and kind, for a peer that understands those fields. The stream stays usable.
     Coded(&'a str, Class, ErrorKind),
 }
 

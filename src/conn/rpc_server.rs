@@ -293,9 +293,7 @@ impl RpcServer {
     fn send(&mut self, cx: &mut Context<'_>, seq: u64, method: &str, answer: Answer<'_>) {
         let (error, body) = match answer {
             Answer::Body(body) => ("", body),
-            Answer::Error(error) | Answer::Classed(error, _) | Answer::Coded(error, ..) | Answer::LastError(error) => {
-                (error, rpc::EMPTY_BODY)
-            }
+            Answer::Error(error) | Answer::Coded(error, ..) | Answer::LastError(error) => (error, rpc::EMPTY_BODY),
         };
         self.last |= matches!(answer, Answer::LastError(_));
         let is_large = body.len() > COPIED_BYTES_MAX;
@@ -303,7 +301,6 @@ impl RpcServer {
         // Names of fields and lengths take 41 bytes at most.
         let mut message = Encoder { out: Vec::with_capacity(48 + error.len() + method.len() + copied) };
         match answer {
-            Answer::Classed(_, class) => rpc::encode_classed_head(&mut message, error, class, seq, method),
             Answer::Coded(_, class, kind) => {
                 rpc::encode_coded_head(&mut message, error, (class, kind.word()), seq, method)
             }

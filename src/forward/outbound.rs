@@ -108,7 +108,7 @@ impl OutboundResult {
     pub(crate) fn answer(self) -> Result<Box<[u8]>, Refusal> {
         match self {
             OutboundResult::Answered(result) => result,
-            OutboundResult::Unsent { error, .. } => Err(Refusal::from(&*error)),
+            OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             OutboundResult::Full => Err(Refusal::own(Class::NotSent, TOO_MANY_CALLS)),
             OutboundResult::Opened(..) | OutboundResult::Lost => Err(Refusal::own(Class::Broken, "stream closed")),
             OutboundResult::TimedOut => Err(Refusal::own(Class::Broken, "no answer in time")),

@@ -116,12 +116,7 @@ pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method:
     e.str(service_method);
 }
 
-/// Appends a reply header that includes the error's class, for a peer that knows this field.
-pub(crate) fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64, service_method: &str) {
-    encode_coded_head(e, error, (class, ""), seq, service_method);
-}
-
-/// Like [`encode_classed_head`], also with the name of the error's kind unless that is empty.
+/// Appends a reply header with the error's class and, unless that is empty, the name of its kind.
 pub(crate) fn encode_coded_head(
     e: &mut Encoder,
     error: &str,
@@ -296,7 +291,7 @@ mod tests {
             let head = ReplyHead { error, seq, service_method, ..ReplyHead::default() };
             prop_assert_eq!(decode_reply_head(&e.out), Ok(head.clone()));
             let mut classed = Encoder::new();
-            encode_classed_head(&mut classed, &head.error, Class::NotLeader, seq, &head.service_method);
+            encode_coded_head(&mut classed, &head.error, (Class::NotLeader, ""), seq, &head.service_method);
             let head = ReplyHead { class: "not-leader".to_owned(), ..head };
             prop_assert_eq!(decode_reply_head(&classed.out), Ok(head));
             // Anything at all gives a verdict, and anything behind a head is refused.

@@ -26,7 +26,7 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::rng::Rng;
 use crate::base::service::CheckStatus;
 use crate::base::time::{Instant, WallTime};
-use crate::conn::{Refusal, RpcCall};
+use crate::conn::RpcCall;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
@@ -35,7 +35,7 @@ use crate::server::io::{NodeInput, NodeOutput, Output, Settings, Token};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{MaintenanceRequest, NodeHolderRequest};
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{Class, with_status};
+use crate::wire::class::with_status;
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
@@ -314,10 +314,7 @@ impl NodeAgent {
         let Some((channel, call)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else {
             return Vec::new();
         };
-        let result = match how {
-            OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
-            how => how.answer(),
-        };
+        let result = how.answer();
         if channel == Channel::Leave {
             self.on_departure_answer(cx.now, result.as_ref().err());
         }

@@ -34,3 +34,4 @@ pub(crate) mod timers;
 #[cfg(feature = "server")]
 pub(crate) mod unordered_map;
 pub(crate) mod uuid;
+pub(crate) mod words;

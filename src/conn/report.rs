@@ -4,77 +4,83 @@
 
 use log::Level;
 
-/// Cause of a report. Each cause has its own log rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Cause {
-    /// R1.15
-    FirstByte,
-    /// R1.18
-    NonTls,
-    /// R1.20
-    TlsNotConfigured,
-    /// R1.21
-    InnerTls,
-    /// R1.23
-    Handshake,
-    /// R1.26
-    RaftName,
-    /// R1.29
-    UnknownByte,
-    /// R1.36, v1
-    MultiplexAccept,
-    /// R1.36, v2
-    MultiplexV2Accept,
-    /// R1.40
-    V2FirstByte,
-    /// R1.39
-    V2UnknownByte,
-    /// R1.45; counts as `rpc.request_error`
-    Rpc,
-    /// R1.49; counts as `streaming_rpc.request_error`
-    StreamingRpc,
-    /// R1.64
-    Region,
-    /// A malformed HTTP request, or one over a cap.
-    Http,
-    /// A client attempted TLS on a plaintext HTTP port.
-    HttpWithoutTls,
-    /// A client sent plaintext HTTP to a TLS port.
-    HttpInClear,
-    /// A link between servers that broke, or whose peer speaks another protocol.
-    RaftLink,
-    /// A session that we dialled and that broke.
-    Dialled,
-    /// R3.5
-    Stray,
-    /// A balancer's PROXY header is missing, wrong or late (R8.12); counts as `proxy.reject`.
-    Proxy,
-    /// R1.8
-    RpcCrowded,
-    /// A client exceeded the connection limit on the HTTP port.
-    HttpCrowded,
-    /// R1.28
-    StreamingCrowded,
-    /// Too many bytes wait for a client to read them.
-    Unread,
-    /// The memory budget has no room for a request or reply.
-    OverBudget,
-    /// A stream, a query or a node's session has moved to another server.
-    Moved,
-    /// An attempt to move failed, and the client did not notice.
-    MoveRecovered,
-    /// A move was given up, and the client got an error.
-    MoveFailed,
-    /// A call that the caller's certificate does not permit.
-    Certificate,
-    /// A server in a relay's configuration belongs to another cluster than the one that the relay uses.
-    OtherCluster,
-    /// A client has reset its connection, closed it within a message, or stopped answering.
-    Disconnected,
-    /// A client lacks a permission or a valid token.
-    Denied,
-    /// A call exceeds a limit or a quota.
-    OverLimit,
+use crate::base::words::words;
+
+words! {
+    /// Cause of a report. Each cause has its own log rate limit.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Cause {
+        /// R1.15
+        FirstByte = "failed to read first RPC byte",
+        /// R1.18
+        NonTls = "non-TLS connection attempted with RequireTLS set",
+        /// R1.20
+        TlsNotConfigured = "TLS connection attempted, server not configured for TLS",
+        /// R1.21
+        InnerTls = "TLS connection attempting to establish inner TLS connection",
+        /// R1.23
+        Handshake = "failed TLS handshake",
+        /// R1.26
+        RaftName = "raft connection attempted with a certificate that is not a server's",
+        /// R1.29
+        UnknownByte = "unrecognized RPC byte",
+        /// R1.36, v1
+        MultiplexAccept = "multiplex conn accept failed",
+        /// R1.36, v2
+        MultiplexV2Accept = "multiplex_v2 conn accept failed",
+        /// R1.40
+        V2FirstByte = "multiplex_v2 failed to read first byte",
+        /// R1.39
+        V2UnknownByte = "multiplex_v2 unrecognized first RPC byte",
+        /// R1.45; counts as `rpc.request_error`
+        Rpc = "RPC error",
+        /// R1.49; counts as `streaming_rpc.request_error`
+        StreamingRpc = "streaming RPC error",
+        /// R1.64
+        Region = "no path found to region",
+        /// A malformed HTTP request, or one over a cap.
+        Http = "refused HTTP request",
+        /// A client attempted TLS on a plaintext HTTP port.
+        HttpWithoutTls = "TLS connection attempted on the HTTP port, server not configured for TLS there",
+        /// A client sent plaintext HTTP to a TLS port.
+        HttpInClear = "HTTP request in clear on the port for HTTPS",
+        /// A link between servers that broke, or whose peer speaks another protocol.
+        RaftLink = "raft link failed",
+        /// A session that we dialled and that broke.
+        Dialled = "connection to another server failed",
+        /// R3.5
+        Stray = "discarding bytes that nobody asked for",
+        /// A balancer's PROXY header is missing, wrong or late (R8.12); counts as `proxy.reject`.
+        Proxy = "no PROXY header from a source that has to send one",
+        /// R1.8
+        RpcCrowded = "rejecting client for exceeding maximum RPC connections",
+        /// A client exceeded the connection limit on the HTTP port.
+        HttpCrowded = "rejecting client for exceeding maximum HTTP connections",
+        /// R1.28
+        StreamingCrowded = "rejecting client for exceeding maximum streaming RPC connections",
+        /// Too many bytes wait for a client to read them.
+        Unread = "closing connection, its client has too many unread replies",
+        /// The memory budget has no room for a request or reply.
+        OverBudget = "refusing a request or ending a transfer",
+        /// A stream, a query or a node's session has moved to another server.
+        Moved = "transfer successful",
+        /// An attempt to move failed, and the client did not notice.
+        MoveRecovered = "transfer failed: connection recovered",
+        /// A move was given up, and the client got an error.
+        MoveFailed = "transfer failed: connection closed",
+        /// A call that the caller's certificate does not permit.
+        Certificate = "denied a call because of the caller's certificate",
+        /// A server in a relay's configuration belongs to another cluster than the one that the relay uses.
+        OtherCluster = "a server belongs to another cluster",
+        /// A client has reset its connection, closed it within a message, or stopped answering.
+        Disconnected = "client disconnected",
+        /// A client lacks a permission or a valid token.
+        Denied = "denied a client's call",
+        /// A call exceeds a limit or a quota.
+        OverLimit = "refused a client's call because of a limit",
+    }
+    /// Returns the log message.
+    pub fn text;
 }
 
 impl Cause {
@@ -102,46 +108,6 @@ impl Cause {
             Cause::Moved | Cause::MoveRecovered | Cause::FirstByte | Cause::Http | Cause::Denied => Level::Info,
             Cause::Disconnected => Level::Debug,
             _ => Level::Error,
-        }
-    }
-
-    /// Returns the log message.
-    pub const fn text(self) -> &'static str {
-        match self {
-            Cause::FirstByte => "failed to read first RPC byte",
-            Cause::NonTls => "non-TLS connection attempted with RequireTLS set",
-            Cause::TlsNotConfigured => "TLS connection attempted, server not configured for TLS",
-            Cause::InnerTls => "TLS connection attempting to establish inner TLS connection",
-            Cause::Handshake => "failed TLS handshake",
-            Cause::RaftName => "raft connection attempted with a certificate that is not a server's",
-            Cause::UnknownByte => "unrecognized RPC byte",
-            Cause::MultiplexAccept => "multiplex conn accept failed",
-            Cause::MultiplexV2Accept => "multiplex_v2 conn accept failed",
-            Cause::V2FirstByte => "multiplex_v2 failed to read first byte",
-            Cause::V2UnknownByte => "multiplex_v2 unrecognized first RPC byte",
-            Cause::Rpc => "RPC error",
-            Cause::StreamingRpc => "streaming RPC error",
-            Cause::Region => "no path found to region",
-            Cause::Http => "refused HTTP request",
-            Cause::HttpWithoutTls => "TLS connection attempted on the HTTP port, server not configured for TLS there",
-            Cause::HttpInClear => "HTTP request in clear on the port for HTTPS",
-            Cause::RaftLink => "raft link failed",
-            Cause::Dialled => "connection to another server failed",
-            Cause::Stray => "discarding bytes that nobody asked for",
-            Cause::Proxy => "no PROXY header from a source that has to send one",
-            Cause::RpcCrowded => "rejecting client for exceeding maximum RPC connections",
-            Cause::HttpCrowded => "rejecting client for exceeding maximum HTTP connections",
-            Cause::StreamingCrowded => "rejecting client for exceeding maximum streaming RPC connections",
-            Cause::OtherCluster => "a server belongs to another cluster",
-            Cause::Certificate => "denied a call because of the caller's certificate",
-            Cause::OverBudget => "refusing a request or ending a transfer",
-            Cause::Unread => "closing connection, its client has too many unread replies",
-            Cause::Disconnected => "client disconnected",
-            Cause::Denied => "denied a client's call",
-            Cause::OverLimit => "refused a client's call because of a limit",
-            Cause::Moved => "transfer successful",
-            Cause::MoveRecovered => "transfer failed: connection recovered",
-            Cause::MoveFailed => "transfer failed: connection closed",
         }
     }
 }

@@ -2,22 +2,27 @@
 
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
+use crate::base::words::words;
 use crate::consensus::lease::LeaseReplica;
 use crate::consensus::lease::io::LeaseTimes;
 use crate::consensus::memory::MemoryReplica;
 use crate::consensus::raft::RaftReplica;
 use crate::consensus::{Limits, Recovered, Replica};
 
-/// The available consensus engines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Engine {
-    /// A group of one to seven servers with a log each.
-    #[default]
-    Raft,
-    /// Two servers or more beside a PostgreSQL database, which has the log.
-    Postgres,
-    /// One server without votes, for tests only.
-    Memory,
+words! {
+    /// The available consensus engines.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Engine {
+        /// A group of one to seven servers with a log each.
+        #[default]
+        Raft = "raft",
+        /// Two servers or more beside a PostgreSQL database, which has the log.
+        Postgres = "postgres",
+        /// One server without votes, for tests only.
+        Memory = "memory",
+    }
+    /// Returns the engine's name in logs and in the configuration.
+    pub fn name;
 }
 
 /// Parameters for starting a replica, common to all engines.
@@ -39,15 +44,6 @@ pub struct StartParams {
 }
 
 impl Engine {
-    /// Returns the engine's name in logs and in the configuration.
-    pub fn name(self) -> &'static str {
-        match self {
-            Engine::Raft => "raft",
-            Engine::Postgres => "postgres",
-            Engine::Memory => "memory",
-        }
-    }
-
     /// Starts a replica. The caller must poll its outputs immediately.
     ///
     /// # Errors

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::base::words::words;
+
 /// Idle time before the kernel sends the first TCP keepalive probe.
 pub(crate) const ASKED_AFTER: Duration = Duration::from_secs(25);
 
@@ -54,26 +56,19 @@ pub(crate) enum IdleBytes {
     },
 }
 
-/// The reason that a connection cannot be reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeadReason {
-    /// The peer has closed it, or it failed.
-    Closed,
-    /// The peer sent GoAway.
-    GoneAway,
-    /// Unsolicited data arrived.
-    Stray,
-}
-
-impl DeadReason {
-    /// Returns the name used in logs and as a metric label.
-    pub(crate) const fn text(self) -> &'static str {
-        match self {
-            DeadReason::Closed => "closed",
-            DeadReason::GoneAway => "gone_away",
-            DeadReason::Stray => "stray",
-        }
+words! {
+    /// The reason that a connection cannot be reused.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum DeadReason {
+        /// The peer has closed it, or it failed.
+        Closed = "closed",
+        /// The peer sent GoAway.
+        GoneAway = "gone_away",
+        /// Unsolicited data arrived.
+        Stray = "stray",
     }
+    /// Returns the name used in logs and as a metric label.
+    pub(crate) fn text;
 }
 
 /// Decides whether the connection can be reused.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::base::metric::Id;
 use crate::base::time::Instant;
+use crate::base::words::words;
 use crate::conn::report::Cause;
 use crate::server::io::Settings;
 use crate::server::outputs::Outputs;
@@ -21,23 +22,16 @@ pub(in crate::server) fn attempt_limit(settings: &Settings) -> Duration {
     (timeout / 4).max(ATTEMPT_MIN).min(timeout / 2)
 }
 
-/// The kind of thing that moves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum MoveKind {
-    Stream,
-    Query,
-    NodeSession,
-}
-
-impl MoveKind {
-    /// Returns the name that logs and metrics use.
-    fn label(self) -> &'static str {
-        match self {
-            MoveKind::Stream => "stream",
-            MoveKind::Query => "query",
-            MoveKind::NodeSession => "node_session",
-        }
+words! {
+    /// The kind of thing that moves.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(in crate::server) enum MoveKind {
+        Stream = "stream",
+        Query = "query",
+        NodeSession = "node_session",
     }
+    /// Returns the name that logs and metrics use.
+    fn label;
 }
 
 /// A move in progress, which may take several attempts.

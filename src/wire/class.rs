@@ -14,25 +14,32 @@ pub(crate) use self::kind::ErrorKind;
 #[cfg(feature = "server")]
 pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
 
-/// The class of a failed call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
-    /// The request was not sent, or no server acted on any part of it. It is safe to retry.
-    NotSent,
-    /// The connection broke, or the reply was invalid, after part of the request had been sent.
-    Broken,
-    /// The server is not the leader, or is not ready yet. Nothing was appended.
-    NotLeader,
-    /// The write was appended, but leadership was lost before it was committed. It may still be applied.
-    LeadershipLost,
-    /// The call was bound to a leadership that has ended. It had no effect.
-    StaleBinding,
-    /// The session has expired or never existed. This attempt had no effect.
-    SessionExpired,
-    /// The call was refused permanently. It had no effect.
-    Refused,
-    /// The write may or may not have been applied, and waiting will not reveal which.
-    OutcomeUnknown,
+use crate::base::words::words;
+
+words! {
+    /// The class of a failed call.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Class {
+        /// The request was not sent, or no server acted on any part of it. It is safe to retry.
+        NotSent = "not-sent",
+        /// The connection broke, or the reply was invalid, after part of the request had been sent.
+        Broken = "broken",
+        /// The server is not the leader, or is not ready yet. Nothing was appended.
+        NotLeader = "not-leader",
+        /// The write was appended, but leadership was lost before it was committed. It may still be applied.
+        LeadershipLost = "leadership-lost",
+        /// The call was bound to a leadership that has ended. It had no effect.
+        StaleBinding = "stale-binding",
+        /// The session has expired or never existed. This attempt had no effect.
+        SessionExpired = "session-expired",
+        /// The call was refused permanently. It had no effect.
+        Refused = "refused",
+        /// The write may or may not have been applied, and waiting will not reveal which.
+        OutcomeUnknown = "outcome-unknown",
+    }
+    /// Returns the name used on the wire, in metrics and in JSON.
+    pub fn word;
+    fn from_word;
 }
 
 /// Begins the text of every error whose outcome is unknown.
@@ -139,37 +146,6 @@ impl MatchAt {
 }
 
 impl Class {
-    /// All classes.
-    pub const ALL: [Class; 8] = [
-        Class::NotSent,
-        Class::Broken,
-        Class::NotLeader,
-        Class::LeadershipLost,
-        Class::StaleBinding,
-        Class::SessionExpired,
-        Class::Refused,
-        Class::OutcomeUnknown,
-    ];
-
-    /// Returns the name used on the wire, in metrics and in JSON.
-    pub fn word(self) -> &'static str {
-        match self {
-            Class::NotSent => "not-sent",
-            Class::Broken => "broken",
-            Class::NotLeader => "not-leader",
-            Class::LeadershipLost => "leadership-lost",
-            Class::StaleBinding => "stale-binding",
-            Class::SessionExpired => "session-expired",
-            Class::Refused => "refused",
-            Class::OutcomeUnknown => "outcome-unknown",
-        }
-    }
-
-    /// Returns the class named `word`.
-    pub fn from_word(word: &str) -> Option<Class> {
-        Class::ALL.into_iter().find(|class| class.word() == word)
-    }
-
     /// Classifies a server's error by the class name in `word` or, if that is unknown, by its text.
     pub fn of(word: &str, text: &str) -> Class {
         Class::from_word(word).unwrap_or_else(|| Class::of_text(text))

@@ -6,33 +6,21 @@ use std::time::Duration;
 
 use super::{Check, Extras, Probe, Service, UNCHECKED};
 use crate::base::secret::Token;
+use crate::base::words::words;
 
-/// The status of a check. Of several, the greatest decides.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CheckStatus {
-    #[default]
-    Passing,
-    /// The instance still gets traffic.
-    Warning,
-    Critical,
-}
-
-impl CheckStatus {
-    /// All statuses. A status's position here is its encoding.
-    pub(crate) const ALL: [CheckStatus; 3] = [CheckStatus::Passing, CheckStatus::Warning, CheckStatus::Critical];
-
+words! {
+    /// The status of a check. Of several, the greatest decides. A status's position is its encoding.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+    pub(crate) enum CheckStatus {
+        #[default]
+        Passing = "passing",
+        /// The instance still gets traffic.
+        Warning = "warning",
+        Critical = "critical",
+    }
     /// Returns the word for the status, which is Consul's too.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            CheckStatus::Passing => "passing",
-            CheckStatus::Warning => "warning",
-            CheckStatus::Critical => "critical",
-        }
-    }
-
-    pub(crate) fn parse(word: &str) -> Option<CheckStatus> {
-        CheckStatus::ALL.into_iter().find(|status| status.as_str() == word)
-    }
+    pub(crate) fn as_str;
+    fn parse;
 }
 
 /// The way in which a check gets its status.

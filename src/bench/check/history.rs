@@ -5,6 +5,7 @@ use std::io::{BufRead, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::words::words;
 use crate::bench::check::values::elements;
 
 /// Maximum length of a line, in bytes.
@@ -58,30 +59,21 @@ impl Kind {
     }
 }
 
-/// The guarantee that a read asks for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Consistency {
-    /// The leader answers, and the read is linearizable.
-    #[default]
-    Default,
-    /// The server that is asked answers once it has caught up, and the read is linearizable.
-    Consistent,
-    /// The server that is asked answers at once, with a committed value of any age.
-    Stale,
-}
-
-impl Consistency {
-    pub(crate) const ALL: [Consistency; 3] = [Consistency::Default, Consistency::Consistent, Consistency::Stale];
-
-    /// Returns the name used in the history and in the report.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Consistency::Default => "default",
-            Consistency::Consistent => "consistent",
-            Consistency::Stale => "stale",
-        }
+words! {
+    /// The guarantee that a read asks for.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub(crate) enum Consistency {
+        /// The leader answers, and the read is linearizable.
+        #[default]
+        Default = "default",
+        /// The server that is asked answers once it has caught up, and the read is linearizable.
+        Consistent = "consistent",
+        /// The server that is asked answers at once, with a committed value of any age.
+        Stale = "stale",
     }
+    /// Returns the name used in the history and in the report.
+    pub(crate) fn word;
 }
 
 /// The outcome of a call, as known to the caller.

@@ -5,6 +5,7 @@
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::{Index, ReplicaId, Term};
+use crate::base::words::words;
 use crate::wire::entry::{CommandTag, ENTRY_VERSION};
 use crate::wire::msgpack::owned;
 use crate::wire::raft::Timeline;
@@ -77,24 +78,20 @@ pub(super) fn members(voters: &[ReplicaId], nonce: u64) -> Vec<u8> {
     })
 }
 
-/// The reason why a database must not be used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// The database is empty, is partly restored, or holds another cluster.
-    OtherCluster,
-    /// A standby of this database server has been promoted.
-    OldTimeline,
+words! {
+    /// The reason why a database must not be used.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Fault {
+        /// The database is empty, is partly restored, or holds another cluster.
+        OtherCluster = "the database does not hold this server's cluster",
+        /// A standby of this database server has been promoted.
+        OldTimeline = "the database is a former primary: a standby has been promoted since",
+    }
+    /// Returns the cause, for health and the log.
+    pub(crate) fn cause;
 }
 
 impl Fault {
-    /// Returns the cause, for health and the log.
-    pub(crate) fn cause(self) -> &'static str {
-        match self {
-            Fault::OtherCluster => "the database does not hold this server's cluster",
-            Fault::OldTimeline => "the database is a former primary: a standby has been promoted since",
-        }
-    }
-
     /// Returns the remedy, for health and the log.
     pub(crate) fn remedy(self) -> &'static str {
         match self {

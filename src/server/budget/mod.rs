@@ -23,6 +23,7 @@ use crate::api::portions;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
+use crate::base::words::words;
 use crate::conn::Demand;
 
 use self::fill::FillNotice;
@@ -34,41 +35,29 @@ use self::transfers::Transfer;
 /// Interval at which waits expire, transfers are measured and unused replies are dropped.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(3);
 
-/// A use of memory that has its own pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
-    /// Large requests, from their head to their reply.
-    Requests,
-    /// Small calls, and all that wait for a change or a lock.
-    Calls,
-    /// Large replies, until they are read.
-    Replies,
-    /// Large answers of other servers, while they arrive.
-    Answers,
-    /// The small messages in the buffers of connections.
-    Buffers,
-    /// The data that streaming calls have yet to pass on.
-    Streams,
-    /// A reserve for renewals, heartbeats and health checks, which may also use the parts of other calls.
-    Vital,
+words! {
+    /// A use of memory that has its own pool.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(super) enum Part {
+        /// Large requests, from their head to their reply.
+        Requests = "requests",
+        /// Small calls, and all that wait for a change or a lock.
+        Calls = "calls",
+        /// Large replies, until they are read.
+        Replies = "replies",
+        /// Large answers of other servers, while they arrive.
+        Answers = "answers",
+        /// The small messages in the buffers of connections.
+        Buffers = "buffers",
+        /// The data that streaming calls have yet to pass on.
+        Streams = "streams",
+        /// A reserve for renewals, heartbeats and health checks, which may also use the parts of other calls.
+        Vital = "vital",
+    }
+    pub(super) fn name;
 }
 
 impl Part {
-    pub(super) const ALL: [Part; 7] =
-        [Part::Requests, Part::Calls, Part::Replies, Part::Answers, Part::Buffers, Part::Streams, Part::Vital];
-
-    fn name(self) -> &'static str {
-        match self {
-            Part::Requests => "requests",
-            Part::Calls => "calls",
-            Part::Replies => "replies",
-            Part::Answers => "answers",
-            Part::Buffers => "buffers",
-            Part::Streams => "streams",
-            Part::Vital => "vital",
-        }
-    }
-
     fn share(self) -> portions::Share {
         match self {
             Part::Requests => portions::REQUESTS,

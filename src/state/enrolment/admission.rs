@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::base::words::words;
 use crate::state::node::{Node, NodeStatus};
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
@@ -23,13 +24,16 @@ pub(crate) fn common_name(row: &Enrolment) -> String {
     format!("{}.{}{NAME_SUFFIX}", row.id, row.role.word())
 }
 
-/// Whether a join token can be used, or why not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JoinTokenStatus {
-    Valid,
-    Used,
-    Expired,
-    Revoked,
+words! {
+    /// Whether a join token can be used, or why not.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum JoinTokenStatus {
+        Valid = "valid",
+        Used = "used",
+        Expired = "expired",
+        Revoked = "revoked",
+    }
+    pub(crate) fn word;
 }
 
 impl JoinTokenStatus {
@@ -42,15 +46,6 @@ impl JoinTokenStatus {
             JoinTokenStatus::Expired
         } else {
             JoinTokenStatus::Valid
-        }
-    }
-
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            JoinTokenStatus::Valid => "valid",
-            JoinTokenStatus::Used => "used",
-            JoinTokenStatus::Expired => "expired",
-            JoinTokenStatus::Revoked => "revoked",
         }
     }
 

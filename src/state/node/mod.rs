@@ -14,6 +14,7 @@ pub(super) mod table;
 
 use std::sync::Arc;
 
+use crate::base::words::words;
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
 use crate::wire::json::to_json;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
@@ -21,32 +22,21 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg};
 /// Maximum number of events kept per node. The oldest are dropped.
 pub(crate) const MAX_EVENTS: usize = 10;
 
-/// Liveness of a node's agent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum NodeStatus {
-    /// Registered, without a heartbeat since.
-    #[default]
-    Initializing,
-    /// Heartbeats arrive in time.
-    Ready,
-    /// A heartbeat was missed.
-    Down,
-}
-
-impl NodeStatus {
+words! {
+    /// Liveness of a node's agent.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum NodeStatus {
+        /// Registered, without a heartbeat since.
+        #[default]
+        Initializing = "initializing",
+        /// Heartbeats arrive in time.
+        Ready = "ready",
+        /// A heartbeat was missed.
+        Down = "down",
+    }
     /// Returns the status as it is written on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            NodeStatus::Initializing => "initializing",
-            NodeStatus::Ready => "ready",
-            NodeStatus::Down => "down",
-        }
-    }
-
-    /// Parses a status as it is written on the wire.
-    pub(crate) fn from_word(word: &str) -> Option<NodeStatus> {
-        [NodeStatus::Initializing, NodeStatus::Ready, NodeStatus::Down].into_iter().find(|s| s.as_str() == word)
-    }
+    pub fn as_str;
+    fn from_word;
 }
 
 /// A registered node.

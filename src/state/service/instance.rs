@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::base::service::{CheckStatus, Extras};
+use crate::base::words::words;
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
@@ -21,28 +22,17 @@ pub(super) const SIZE_STEP_BYTES: usize = 256;
 /// The reason why the instances of a drained node are not listed.
 pub(crate) const DRAINED: &str = "the node was drained and has not been made eligible again";
 
-/// The status of an instance. Only a passing one is listed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
-    Passing,
-    Failing,
-    NodeDown,
-    Draining,
-}
-
-impl Status {
-    /// All statuses, in the order of their numbers.
-    pub(crate) const ALL: [Status; 4] = [Status::Passing, Status::Failing, Status::NodeDown, Status::Draining];
-
-    /// Returns the status as it is written on the wire.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Status::Passing => PASSING,
-            Status::Failing => FAILING,
-            Status::NodeDown => NODE_DOWN,
-            Status::Draining => DRAINING,
-        }
+words! {
+    /// The status of an instance. Only a passing one is listed. A status's position is its number.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum Status {
+        Passing = PASSING,
+        Failing = FAILING,
+        NodeDown = NODE_DOWN,
+        Draining = DRAINING,
     }
+    /// Returns the status as it is written on the wire.
+    pub(crate) fn as_str;
 }
 
 /// The way in which an instance outlasts a mass silence, with the index at which its agent was last heard.

@@ -3,96 +3,92 @@
 //! An error's text may quote its caller, so whoever makes an error states its kind, and servers pass it on beside the
 //! text. Only stored results, and errors that arrive without a kind, are looked up here.
 
+use crate::base::words::words;
+
 use super::{
     Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
 };
 
-/// Defines [`ErrorKind`] with the name that each kind has on the wire.
-macro_rules! kinds {
-    ($($(#[$meta:meta])* $name:ident = $word:literal,)*) => {
-        /// The cause of an error, as far as any decision depends on it.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub enum ErrorKind {
-            $($(#[$meta])* $name,)*
-        }
-
-        const WORDS: &[(ErrorKind, &str)] = &[$((ErrorKind::$name, $word),)*];
-    };
-}
-
-kinds! {
-    /// Any other cause.
-    #[default]
-    Other = "other",
-    /// The input is malformed, and the text has no status because it must stay Nomad's.
-    Malformed = "malformed",
-    /// The caller lacks a permission.
-    Denied = "denied",
-    /// The token does not exist. Only Nomad says so.
-    UnknownToken = "unknown-token",
-    /// The token has expired.
-    ExpiredToken = "expired-token",
-    /// The token is neither a UUID nor in the form of a signed identity.
-    MalformedToken = "malformed-token",
-    /// The signed identity is invalid.
-    InvalidIdentity = "invalid-identity",
-    /// The key does not belong to the client session.
-    WrongSessionKey = "wrong-session-key",
-    /// A relay accepts the command only from its own machine.
-    NotLocal = "not-local",
-    /// The servers run without ACLs.
-    AclDisabled = "acl-disabled",
-    /// A new token would live longer than the servers allow.
-    TokenTtlTooLong = "token-ttl-too-long",
-    /// An ID is not a UUID.
-    InvalidUuid = "invalid-uuid",
-    /// A variable's path breaks the rule for paths.
-    InvalidPath = "invalid-path",
-    /// A TTL is outside the range that the servers allow.
-    InvalidTtl = "invalid-ttl",
-    /// The variable does not exist, or nobody holds its lock.
-    NotLocked = "not-locked",
-    /// The server has closed an event stream, and asks the client to open it again.
-    SubscriptionClosed = "subscription-closed",
-    /// Variables or secrets are still encrypted with the key that is to be removed.
-    KeyInUse = "key-in-use",
-    /// This server lacks a key of the key ring, which others may have.
-    MissingKey = "missing-key",
-    /// A working server turns down a valid call for lack of space or capacity.
-    Overloaded = "overloaded",
-    /// Another server did not answer in time.
-    TimedOut = "timed-out",
-    /// No leader is known.
-    NoLeader = "no-leader",
-    /// The server does not have the method.
-    UnknownMethod = "unknown-method",
-    /// No such node is registered.
-    UnknownNode = "unknown-node",
-    /// No connection leads to the node.
-    NoPathToNode = "no-path-to-node",
-    /// No server of the region is known.
-    NoPathToRegion = "no-path-to-region",
-    /// Nomad's scheduler accepts no jobs.
-    JobsDisabled = "jobs-disabled",
-    /// Nomad accepts no filter beside the other parameters.
-    FilterConflict = "filter-conflict",
-    /// The node that a call is about is not registered, or not with the caller's credential. Unlike
-    /// [`ErrorKind::UnknownNode`], the call was not to be passed on to the node.
-    NodeNotFound = "node-not-found",
-    /// Another machine, or another boot of the caller's, holds the node.
-    NodeHeld = "node-held",
-    /// Some members of the cluster do not support the write yet.
-    NeedsUpgrade = "needs-upgrade",
-    /// The write does not fit into a log entry.
-    EntryTooLarge = "entry-too-large",
-    /// The reply exceeds the largest message that its receiver accepts.
-    ReplyTooLarge = "reply-too-large",
-    /// The write would exceed a quota.
-    OverQuota = "over-quota",
-    /// A server or relay has no memory to spare for the request or its reply now.
-    OverBudget = "over-budget",
-    /// The caller's key is not enrolled, or its enrolment is revoked.
-    NotEnrolled = "not-enrolled",
+words! {
+    /// The cause of an error, as far as any decision depends on it.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum ErrorKind {
+        /// Any other cause.
+        #[default]
+        Other = "other",
+        /// The input is malformed, and the text has no status because it must stay Nomad's.
+        Malformed = "malformed",
+        /// The caller lacks a permission.
+        Denied = "denied",
+        /// The token does not exist. Only Nomad says so.
+        UnknownToken = "unknown-token",
+        /// The token has expired.
+        ExpiredToken = "expired-token",
+        /// The token is neither a UUID nor in the form of a signed identity.
+        MalformedToken = "malformed-token",
+        /// The signed identity is invalid.
+        InvalidIdentity = "invalid-identity",
+        /// The key does not belong to the client session.
+        WrongSessionKey = "wrong-session-key",
+        /// A relay accepts the command only from its own machine.
+        NotLocal = "not-local",
+        /// The servers run without ACLs.
+        AclDisabled = "acl-disabled",
+        /// A new token would live longer than the servers allow.
+        TokenTtlTooLong = "token-ttl-too-long",
+        /// An ID is not a UUID.
+        InvalidUuid = "invalid-uuid",
+        /// A variable's path breaks the rule for paths.
+        InvalidPath = "invalid-path",
+        /// A TTL is outside the range that the servers allow.
+        InvalidTtl = "invalid-ttl",
+        /// The variable does not exist, or nobody holds its lock.
+        NotLocked = "not-locked",
+        /// The server has closed an event stream, and asks the client to open it again.
+        SubscriptionClosed = "subscription-closed",
+        /// Variables or secrets are still encrypted with the key that is to be removed.
+        KeyInUse = "key-in-use",
+        /// This server lacks a key of the key ring, which others may have.
+        MissingKey = "missing-key",
+        /// A working server turns down a valid call for lack of space or capacity.
+        Overloaded = "overloaded",
+        /// Another server did not answer in time.
+        TimedOut = "timed-out",
+        /// No leader is known.
+        NoLeader = "no-leader",
+        /// The server does not have the method.
+        UnknownMethod = "unknown-method",
+        /// No such node is registered.
+        UnknownNode = "unknown-node",
+        /// No connection leads to the node.
+        NoPathToNode = "no-path-to-node",
+        /// No server of the region is known.
+        NoPathToRegion = "no-path-to-region",
+        /// Nomad's scheduler accepts no jobs.
+        JobsDisabled = "jobs-disabled",
+        /// Nomad accepts no filter beside the other parameters.
+        FilterConflict = "filter-conflict",
+        /// The node that a call is about is not registered, or not with the caller's credential. Unlike
+        /// [`ErrorKind::UnknownNode`], the call was not to be passed on to the node.
+        NodeNotFound = "node-not-found",
+        /// Another machine, or another boot of the caller's, holds the node.
+        NodeHeld = "node-held",
+        /// Some members of the cluster do not support the write yet.
+        NeedsUpgrade = "needs-upgrade",
+        /// The write does not fit into a log entry.
+        EntryTooLarge = "entry-too-large",
+        /// The reply exceeds the largest message that its receiver accepts.
+        ReplyTooLarge = "reply-too-large",
+        /// The write would exceed a quota.
+        OverQuota = "over-quota",
+        /// A server or relay has no memory to spare for the request or its reply now.
+        OverBudget = "over-budget",
+        /// The caller's key is not enrolled, or its enrolment is revoked.
+        NotEnrolled = "not-enrolled",
+    }
+    /// Returns the name used on the wire.
+    pub(crate) fn word;
+    fn from_word;
 }
 
 const UNKNOWN_TOKEN: &str = "ACL token not found";
@@ -154,18 +150,9 @@ const WRAPPED: &[(&str, MatchAt, ErrorKind)] = &[
 ];
 
 impl ErrorKind {
-    /// Returns the name used on the wire.
-    pub(crate) fn word(self) -> &'static str {
-        WORDS.iter().find(|(kind, _)| *kind == self).map_or("", |(_, word)| word)
-    }
-
     /// Returns the kind that a peer has named in `word`, or that of `text` if the peer names none.
     pub(crate) fn of(word: &str, text: &str) -> ErrorKind {
-        match WORDS.iter().find(|(_, known)| *known == word) {
-            Some((kind, _)) => *kind,
-            None if word.is_empty() => ErrorKind::of_foreign(text),
-            None => ErrorKind::Other,
-        }
+        if word.is_empty() { ErrorKind::of_foreign(text) } else { ErrorKind::from_word(word).unwrap_or_default() }
     }
 
     /// Returns the kind of an error that the state has returned or stored. A replay depends on its text alone.
@@ -251,8 +238,8 @@ mod tests {
 
     #[test]
     fn a_kind_from_a_peer_outranks_the_text() {
-        for (kind, word) in WORDS {
-            assert_eq!((ErrorKind::of(word, PERMISSION_DENIED), kind.word()), (*kind, *word));
+        for kind in ErrorKind::ALL {
+            assert_eq!(ErrorKind::of(kind.word(), PERMISSION_DENIED), kind);
         }
         assert_eq!(ErrorKind::of("from-a-later-version", PERMISSION_DENIED), ErrorKind::Other);
         assert_eq!(ErrorKind::of("", "rpc error: lookup: Permission denied"), ErrorKind::Denied);

@@ -3,30 +3,25 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::words::words;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use crate::wire_structs;
 
-/// The kind of an enrolment's holder, which decides the names and uses of its certificate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum EnrolledRole {
-    /// A person or a program that uses the command line.
-    #[default]
-    Profile,
-    /// A node agent.
-    Agent,
-    /// A server.
-    Server,
-}
-
-impl EnrolledRole {
-    /// Returns the role's name, which is also its encoding.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            EnrolledRole::Profile => "profile",
-            EnrolledRole::Agent => "agent",
-            EnrolledRole::Server => "server",
-        }
+words! {
+    /// The kind of an enrolment's holder, which decides the names and uses of its certificate.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum EnrolledRole {
+        /// A person or a program that uses the command line.
+        #[default]
+        Profile = "profile",
+        /// A node agent.
+        Agent = "agent",
+        /// A server.
+        Server = "server",
     }
+    /// Returns the role's name, which is also its encoding.
+    pub(crate) fn word;
+    fn from_word;
 }
 
 impl Msg for EnrolledRole {
@@ -36,8 +31,7 @@ impl Msg for EnrolledRole {
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
         let (unknown, word) = (d.error("unknown role of an enrolment"), d.str()?);
-        let all = [EnrolledRole::Profile, EnrolledRole::Agent, EnrolledRole::Server];
-        all.into_iter().find(|role| role.word() == word).ok_or(unknown)
+        EnrolledRole::from_word(word).ok_or(unknown)
     }
 }
 

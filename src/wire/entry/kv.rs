@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::base::words::words;
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use crate::wire_structs;
@@ -9,66 +10,44 @@ use crate::wire_structs;
 /// Maximum number of writes in a batch. Its result has one bit for each.
 pub(crate) const BATCH_WRITES_MAX: usize = 64;
 
-/// Kind of an operation on a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KvVerb {
-    /// Writes the value and the flags.
-    #[default]
-    Set,
-    /// Writes if the key's ModifyIndex is [`KvOp::index`], where 0 means that the key is missing.
-    Cas,
-    /// Writes and takes the key for a session, unless another holds it or a lock delay runs.
-    Lock,
-    /// Writes and frees the key, if the session holds it.
-    Unlock,
-    /// Deletes the key.
-    Delete,
-    /// Deletes the key if its ModifyIndex is [`KvOp::index`]. Succeeds if it is missing.
-    DeleteCas,
-    /// Deletes all keys under a prefix.
-    DeleteTree,
-    /// Fails unless the session holds the key.
-    CheckSession,
-    /// Fails unless the key's ModifyIndex is [`KvOp::index`].
-    CheckIndex,
-    /// Fails if the key exists.
-    CheckNotExists,
-    /// Returns the key with its value. Fails if it is missing.
-    Get,
-    /// Returns the keys under a prefix with their values.
-    GetTree,
-    /// Returns the key with its value, or an empty entry if it is missing.
-    GetOrEmpty,
+words! {
+    /// Kind of an operation on a key. A verb's position is its encoding in the log.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum KvVerb {
+        /// Writes the value and the flags.
+        #[default]
+        Set = "set",
+        /// Writes if the key's ModifyIndex is [`KvOp::index`], where 0 means that the key is missing.
+        Cas = "cas",
+        /// Writes and takes the key for a session, unless another holds it or a lock delay runs.
+        Lock = "lock",
+        /// Writes and frees the key, if the session holds it.
+        Unlock = "unlock",
+        /// Deletes the key.
+        Delete = "delete",
+        /// Deletes the key if its ModifyIndex is [`KvOp::index`]. Succeeds if it is missing.
+        DeleteCas = "delete-cas",
+        /// Deletes all keys under a prefix.
+        DeleteTree = "delete-tree",
+        /// Fails unless the session holds the key.
+        CheckSession = "check-session",
+        /// Fails unless the key's ModifyIndex is [`KvOp::index`].
+        CheckIndex = "check-index",
+        /// Fails if the key exists.
+        CheckNotExists = "check-not-exists",
+        /// Returns the key with its value. Fails if it is missing.
+        Get = "get",
+        /// Returns the keys under a prefix with their values.
+        GetTree = "get-tree",
+        /// Returns the key with its value, or an empty entry if it is missing.
+        GetOrEmpty = "get-or-empty",
+    }
+    /// Returns the verb's name in Consul's transactions.
+    pub(crate) fn as_word;
+    fn from_word;
 }
 
 impl KvVerb {
-    /// All verbs with their names in Consul's transactions. A verb's position here is its encoding in the log.
-    const ALL: [(KvVerb, &'static str); 13] = [
-        (KvVerb::Set, "set"),
-        (KvVerb::Cas, "cas"),
-        (KvVerb::Lock, "lock"),
-        (KvVerb::Unlock, "unlock"),
-        (KvVerb::Delete, "delete"),
-        (KvVerb::DeleteCas, "delete-cas"),
-        (KvVerb::DeleteTree, "delete-tree"),
-        (KvVerb::CheckSession, "check-session"),
-        (KvVerb::CheckIndex, "check-index"),
-        (KvVerb::CheckNotExists, "check-not-exists"),
-        (KvVerb::Get, "get"),
-        (KvVerb::GetTree, "get-tree"),
-        (KvVerb::GetOrEmpty, "get-or-empty"),
-    ];
-
-    /// Returns the verb with this name.
-    pub(crate) fn from_word(word: &str) -> Option<KvVerb> {
-        KvVerb::ALL.iter().find(|(_, name)| *name == word).map(|(verb, _)| *verb)
-    }
-
-    /// Returns the verb's name.
-    pub(crate) fn as_word(self) -> &'static str {
-        KvVerb::ALL.iter().find(|(verb, _)| *verb == self).map_or("", |(_, name)| name)
-    }
-
     /// Whether the verb stores a value.
     pub fn writes(self) -> bool {
         matches!(self, KvVerb::Set | KvVerb::Cas | KvVerb::Lock | KvVerb::Unlock)
@@ -102,13 +81,13 @@ impl KvVerb {
 
 impl Msg for KvVerb {
     fn encode(&self, e: &mut Encoder) {
-        e.u64(KvVerb::ALL.iter().position(|(verb, _)| verb == self).unwrap_or(0) as u64);
+        e.u64(*self as u64);
     }
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
         let unknown = d.error("unknown kind of operation on a key");
         let place = usize::try_from(d.u64()?).map_err(|_| unknown.clone())?;
-        KvVerb::ALL.get(place).map(|(verb, _)| *verb).ok_or(unknown)
+        KvVerb::ALL.get(place).copied().ok_or(unknown)
     }
 }
 

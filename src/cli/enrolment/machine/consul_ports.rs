@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use crate::base::service::zone::DNS_PORT;
+use crate::base::words::words;
 use crate::cli::Failure;
 
 use super::{Machine, Plan};
@@ -11,23 +12,18 @@ use super::{Machine, Plan};
 /// The lowest port that every user may open.
 const UNPRIVILEGED_PORT: u16 = 1024;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli::enrolment) enum ConsulPort {
-    Http,
-    Https,
-    Dns,
+words! {
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    pub(in crate::cli::enrolment) enum ConsulPort {
+        Http = "consul",
+        Https = "consul-https",
+        Dns = "dns",
+    }
+    /// Returns the port's name in its socket unit.
+    fn name;
 }
 
 impl ConsulPort {
-    /// Returns the port's name in its socket unit.
-    fn name(self) -> &'static str {
-        match self {
-            ConsulPort::Http => "consul",
-            ConsulPort::Https => "consul-https",
-            ConsulPort::Dns => "dns",
-        }
-    }
-
     fn bind(self, address: SocketAddr) -> io::Result<()> {
         TcpListener::bind(address)?;
         if self == ConsulPort::Dns { UdpSocket::bind(address).map(drop) } else { Ok(()) }

@@ -61,6 +61,42 @@ pub(crate) enum RelayRequest {
     Drain,
 }
 
+/// The permission that a method requires. A text is in the notation of holdfast-rights(7), and decides nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Permission {
+    Anyone,
+    Token,
+    Management,
+    OwnOrManagement,
+    AclOrManagement,
+    /// Any capability in the namespace.
+    Namespace,
+    NodeRead,
+    AgentRead,
+    /// A capability on the path of a variable.
+    Variables(&'static str),
+    /// Another rule of a policy.
+    Rule(&'static str),
+    /// The handler filters its reply, takes another credential, or serves nobody.
+    Other(&'static str),
+}
+
+impl Permission {
+    pub(crate) fn notation(self) -> &'static str {
+        match self {
+            Permission::Anyone => "none",
+            Permission::Token => "a token",
+            Permission::Management => "management",
+            Permission::OwnOrManagement => "own, or management",
+            Permission::AclOrManagement => "acl, or management",
+            Permission::Namespace => "namespace",
+            Permission::NodeRead => "node:read",
+            Permission::AgentRead => "agent:read",
+            Permission::Variables(text) | Permission::Rule(text) | Permission::Other(text) => text,
+        }
+    }
+}
+
 /// Defines [`Row`] with these flags.
 macro_rules! row {
     ($($(#[$doc:meta])* $flag:ident,)*) => {
@@ -69,8 +105,7 @@ macro_rules! row {
             id: TypeId,
             /// `Service.Method`.
             pub(crate) name: &'static str,
-            /// The required permission, in the notation of holdfast-rights(7).
-            pub(crate) permission: &'static str,
+            pub(crate) permission: Permission,
             /// The permission that Nomad requires if it differs, and empty otherwise.
             #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
             pub(crate) nomad: &'static str,
@@ -87,7 +122,7 @@ macro_rules! row {
 
         /// The row of a method that only other programs have.
         const FOREIGN: Row = Row {
-            id: TypeId::of::<()>(), name: "", permission: "", nomad: "", audit: COMMON,
+            id: TypeId::of::<()>(), name: "", permission: Permission::Other(""), nomad: "", audit: COMMON,
             small: None, lists: None, needs: None, at_relay: None, $($flag: false,)*
         };
     };
@@ -173,7 +208,7 @@ impl Row {
 
     /// Whether the handler refuses a token that is not valid. The others need none, or take other credentials.
     pub(super) fn checks_token(&self) -> bool {
-        self.permission != "none" && !self.of_session && !self.is(declared::HoldfastEnrol)
+        self.permission != Permission::Anyone && !self.of_session && !self.is(declared::HoldfastEnrol)
     }
 }
 
@@ -189,10 +224,10 @@ macro_rules! flag {
 
 /// Returns the [`Row`] of a method. `new` says that Nomad has no such call.
 macro_rules! row_of {
-    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:literal, $audit:expr, new) => {
+    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:expr, $audit:expr, new) => {
         row_of!($method $($flag $(($value))?)*, $permission, $audit, (nomad "no such call"))
     };
-    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:literal, $audit:expr, $((nomad $nomad:literal))?) => {
+    ($method:ident $($flag:ident $(($value:expr))?)*, $permission:expr, $audit:expr, $((nomad $nomad:literal))?) => {
         Row {
             id: TypeId::of::<declared::$method>(), name: declared::$method::NAME, permission: $permission,
             nomad: concat!($($nomad)?), audit: $audit, $($flag: flag!($($value)?),)* ..FOREIGN
@@ -203,11 +238,11 @@ macro_rules! row_of {
 /// Defines [`METHODS`] and [`ROWS`]. The flags, which are fields of [`Row`], and Nomad's permission are optional:
 ///
 /// ```text
-/// Method weight flags => handler, "permission" (nomad "permission"), audit;
+/// Method weight flags => handler, Permission (nomad "permission"), audit;
 /// ```
 macro_rules! methods {
     ($($method:ident $weight:ident $($flag:ident $(($value:expr))?)* => $run:expr,
-        $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
+        $permission:ident $(($rule:literal))? $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
         /// The positions of the methods.
         enum Position { $($method),* }
 
@@ -224,7 +259,8 @@ macro_rules! methods {
 
         /// The rows of [`METHODS`], in the same order.
         static ROWS: &[Row; declared::METHODS.len()] =
-            &[$(row_of!($method $($flag $(($value))?)*, $permission, $audit, $($new)? $((nomad $nomad))?),)*];
+            &[$(row_of!($method $($flag $(($value))?)*, Permission::$permission $(($rule))?,
+                $audit, $($new)? $((nomad $nomad))?),)*];
 
         $(impl Served for declared::$method {
             const AT: usize = Position::$method as usize;
@@ -245,241 +281,250 @@ const fn same(name: &'static str, declared: &str) -> &'static str {
 }
 
 methods! {
-    AclBootstrap Light bootstraps small(cost::bootstrap) => acl::bootstrap, "none", COMMON;
-    AclCreateClientIntroductionToken Light => acl::introduce, "node:write",
+    AclBootstrap Light bootstraps small(cost::bootstrap) => acl::bootstrap, Anyone, COMMON;
+    AclCreateClientIntroductionToken Light => acl::introduce, Rule("node:write"),
         Audit::with(&[Name("NodeName"), Name("NodePool")]).records(Always);
-    AclDeleteAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclDeleteBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclDeletePolicies Light => acl::policies::delete, "management", COMMON;
-    AclDeleteRolesById Light => acl::roles::delete, "management", COMMON;
-    AclDeleteTokens Light => acl::tokens::delete, "management", COMMON;
-    AclExchangeOneTimeToken Light => one_time::exchange, "none", COMMON;
-    AclExpireOneTimeTokens Light => one_time::expire, "management", COMMON;
-    AclGetAuthMethod Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclGetAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclGetBindingRule Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclGetBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclGetClaimPolicies Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
-    AclGetPolicies Heavy lists(cost::settings_bytes) => acl::policies::get_set, "own, or management", COMMON;
-    AclGetPolicy Heavy lists(cost::settings_bytes) => acl::policies::get, "own, or management", COMMON;
-    AclGetRoleById Light => acl::roles::get_by_id, "own, or management", COMMON;
-    AclGetRoleByName Light => acl::roles::get_by_name, "own, or management", COMMON;
-    AclGetRolesById Heavy lists(cost::settings_bytes) => acl::roles::get_set, "own, or management", COMMON;
-    AclGetToken Light => acl::tokens::get, "own, or management", ALWAYS;
-    AclGetTokens Heavy lists(cost::settings_bytes) => acl::tokens::get_set, "management",
+    AclDeleteAuthMethods Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclDeleteBindingRules Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclDeletePolicies Light => acl::policies::delete, Management, COMMON;
+    AclDeleteRolesById Light => acl::roles::delete, Management, COMMON;
+    AclDeleteTokens Light => acl::tokens::delete, Management, COMMON;
+    AclExchangeOneTimeToken Light => one_time::exchange, Anyone, COMMON;
+    AclExpireOneTimeTokens Light => one_time::expire, Management, COMMON;
+    AclGetAuthMethod Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclGetAuthMethods Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclGetBindingRule Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclGetBindingRules Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclGetClaimPolicies Light without_acls => acl::claim_policies,
+        Other("nobody") (nomad "identity of a workload"), COMMON;
+    AclGetPolicies Heavy lists(cost::settings_bytes) => acl::policies::get_set, OwnOrManagement, COMMON;
+    AclGetPolicy Heavy lists(cost::settings_bytes) => acl::policies::get, OwnOrManagement, COMMON;
+    AclGetRoleById Light => acl::roles::get_by_id, OwnOrManagement, COMMON;
+    AclGetRoleByName Light => acl::roles::get_by_name, OwnOrManagement, COMMON;
+    AclGetRolesById Heavy lists(cost::settings_bytes) => acl::roles::get_set, OwnOrManagement, COMMON;
+    AclGetToken Light => acl::tokens::get, OwnOrManagement, ALWAYS;
+    AclGetTokens Heavy lists(cost::settings_bytes) => acl::tokens::get_set, Management,
         Audit::with(&[AllNames("AccessorIDS")]).records(Always);
-    AclListAuthMethods Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
-    AclListBindingRules Light => acl::list_binding_rules, "management", COMMON;
-    AclListPolicies Heavy lists(cost::settings_bytes) => acl::policies::list, "filtered", COMMON;
-    AclListRoles Heavy lists(cost::settings_bytes) => acl::roles::list, "filtered", COMMON;
-    AclListTokens Heavy lists(cost::settings_bytes) => acl::tokens::list, "management", COMMON;
-    AclLogin Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    AclOidcAuthUrl Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    AclOidcCompleteAuth Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    AclResolveToken Light => acl::tokens::resolve, "none", COMMON;
-    AclUpsertAuthMethods Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclUpsertBindingRules Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    AclUpsertOneTimeToken Light => one_time::make, "a token", COMMON;
-    AclUpsertPolicies Heavy => acl::policies::upsert, "management", COMMON;
-    AclUpsertRoles Light => acl::roles::upsert, "management", COMMON;
-    AclUpsertTokens Light => token_write::upsert, "management", COMMON;
-    AclWhoAmI Light without_acls => acl::who_am_i, "filtered", COMMON;
-    AgentHost Light => to_node::pass_on_coded, "agent:read", COMMON;
-    AgentProfile Light => to_node::pass_on_coded, "agent:write", ALWAYS;
-    AllocList Light => stubs::list, "namespace:read-job", COMMON;
-    CsiPluginList Light => stubs::list_freely, "filtered" (nomad "plugin:list"), COMMON;
-    CsiVolumeList Light => stubs::list_freely, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
-    ClientAllocationsChecks Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    ClientAllocationsGarbageCollect Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
-    ClientAllocationsGarbageCollectAll Light => to_node::pass_on, "node:write", ALWAYS;
-    ClientAllocationsGetPauseState Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    ClientAllocationsRestart Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
-    ClientAllocationsSetPauseState Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), ALWAYS;
-    ClientAllocationsSignal Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), ALWAYS;
-    ClientAllocationsStats Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
-    ClientStatsStats Light => to_node::pass_on, "node:read", COMMON;
-    DeploymentList Light => stubs::list, "namespace:read-job", COMMON;
-    EvalList Light => stubs::list, "namespace:read-job", COMMON;
-    FileSystemList Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
-    FileSystemStat Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
-    AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, "agent:read", COMMON;
-    AgentService Light vital => service::catalog::permissions, "filtered" new, COMMON;
-    CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, "operator:read" new, COMMON;
-    CaRetire Light => admin::retire_authorities, "management" new, COMMON;
-    CaRotate Heavy small(cost::never) => admin::rotate_authority, "management" new, COMMON;
+    AclListAuthMethods Light => acl::list_auth_methods, Other("filtered") (nomad "none"), COMMON;
+    AclListBindingRules Light => acl::list_binding_rules, Management, COMMON;
+    AclListPolicies Heavy lists(cost::settings_bytes) => acl::policies::list, Other("filtered"), COMMON;
+    AclListRoles Heavy lists(cost::settings_bytes) => acl::roles::list, Other("filtered"), COMMON;
+    AclListTokens Heavy lists(cost::settings_bytes) => acl::tokens::list, Management, COMMON;
+    AclLogin Light => acl::not_served, Other("not served") (nomad "none"), COMMON;
+    AclOidcAuthUrl Light => acl::not_served, Other("not served") (nomad "none"), COMMON;
+    AclOidcCompleteAuth Light => acl::not_served, Other("not served") (nomad "none"), COMMON;
+    AclResolveToken Light => acl::tokens::resolve, Anyone, COMMON;
+    AclUpsertAuthMethods Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclUpsertBindingRules Light => acl::not_served, Other("not served") (nomad "management"), COMMON;
+    AclUpsertOneTimeToken Light => one_time::make, Token, COMMON;
+    AclUpsertPolicies Heavy => acl::policies::upsert, Management, COMMON;
+    AclUpsertRoles Light => acl::roles::upsert, Management, COMMON;
+    AclUpsertTokens Light => token_write::upsert, Management, COMMON;
+    AclWhoAmI Light without_acls => acl::who_am_i, Other("filtered"), COMMON;
+    AgentHost Light => to_node::pass_on_coded, AgentRead, COMMON;
+    AgentProfile Light => to_node::pass_on_coded, Rule("agent:write"), ALWAYS;
+    AllocList Light => stubs::list, Rule("namespace:read-job"), COMMON;
+    CsiPluginList Light => stubs::list_freely, Other("filtered") (nomad "plugin:list"), COMMON;
+    CsiVolumeList Light => stubs::list_freely, Other("filtered") (nomad "namespace:csi-list-volume"), COMMON;
+    ClientAllocationsChecks Light => to_node::about_alloc, Namespace (nomad "namespace:read-job"), COMMON;
+    ClientAllocationsGarbageCollect Light => to_node::about_alloc, Namespace (nomad "namespace:submit-job"), ALWAYS;
+    ClientAllocationsGarbageCollectAll Light => to_node::pass_on, Rule("node:write"), ALWAYS;
+    ClientAllocationsGetPauseState Light => to_node::about_alloc, Namespace (nomad "namespace:read-job"), COMMON;
+    ClientAllocationsRestart Light => to_node::about_alloc, Namespace (nomad "namespace:alloc-lifecycle"), ALWAYS;
+    ClientAllocationsSetPauseState Light => to_node::about_alloc, Namespace (nomad "namespace:submit-job"), ALWAYS;
+    ClientAllocationsSignal Light => to_node::about_alloc, Namespace (nomad "namespace:alloc-lifecycle"), ALWAYS;
+    ClientAllocationsStats Light => to_node::about_alloc, Namespace (nomad "namespace:read-job"), COMMON;
+    ClientStatsStats Light => to_node::pass_on, NodeRead, COMMON;
+    DeploymentList Light => stubs::list, Rule("namespace:read-job"), COMMON;
+    EvalList Light => stubs::list, Rule("namespace:read-job"), COMMON;
+    FileSystemList Light => to_node::about_alloc, Namespace (nomad "namespace:read-fs"), COMMON;
+    FileSystemStat Light => to_node::about_alloc, Namespace (nomad "namespace:read-fs"), COMMON;
+    AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, AgentRead, COMMON;
+    AgentService Light vital => service::catalog::permissions, Other("filtered") new, COMMON;
+    CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, Rule("operator:read") new, COMMON;
+    CaRetire Light => admin::retire_authorities, Management new, COMMON;
+    CaRotate Heavy small(cost::never) => admin::rotate_authority, Management new, COMMON;
     HoldfastCatalog Heavy small(cost::catalog) lists(cost::catalog_bytes) lookup of_consul => service::catalog::read,
-        "filtered" new, COMMON;
-    CatalogBatch Heavy agentless small(cost::never) => service::agentless::batch, "management" new, COMMON;
-    CatalogDeregister Heavy agentless => service::agentless::deregister, "node:write" new,
+        Other("filtered") new, COMMON;
+    CatalogBatch Heavy agentless small(cost::never) => service::agentless::batch, Management new, COMMON;
+    CatalogDeregister Heavy agentless => service::agentless::deregister, Rule("node:write") new,
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    CatalogRegister Heavy agentless => service::agentless::register, "node:write" new,
+    CatalogRegister Heavy agentless => service::agentless::register, Rule("node:write") new,
         Audit::with(&[Name("Node")]);
     HoldfastConnections Light needs(Need::Connections) at_relay(RelayRequest::Connections) =>
-        operator::raft::connections, "operator:read" new, COMMON;
-    ConsulAclRead Heavy lists(cost::settings_bytes) => acl::consul::read, "acl, or management" new, ALWAYS;
-    ConsulAclSelf Light => acl::consul::own, "filtered" new, COMMON;
-    ConsulAclWrite Heavy => acl::consul::write, "acl, or management" new, COMMON;
-    ConsulLogin Heavy small(cost::never) => acl::consul::login::login, "none" new,
+        operator::raft::connections, Rule("operator:read") new, COMMON;
+    ConsulAclRead Heavy lists(cost::settings_bytes) => acl::consul::read, AclOrManagement new, ALWAYS;
+    ConsulAclSelf Light => acl::consul::own, Other("filtered") new, COMMON;
+    ConsulAclWrite Heavy => acl::consul::write, AclOrManagement new, COMMON;
+    ConsulLogin Heavy small(cost::never) => acl::consul::login::login, Anyone new,
         Audit::with(&[Name("AuthMethod"), Secret("BearerToken")]);
-    ConsulLogout Light => acl::consul::login::logout, "own secret" new, COMMON;
-    HoldfastDrain Light remedy at_relay(RelayRequest::Drain) => agent::drain, "agent:write" new, ALWAYS;
-    HoldfastEnrol Heavy repeatable small(cost::never) enrols => enrolment::enrol, "a join token, or management" new,
+    ConsulLogout Light => acl::consul::login::logout, Other("own secret") new, COMMON;
+    HoldfastDrain Light remedy at_relay(RelayRequest::Drain) => agent::drain, Rule("agent:write") new, ALWAYS;
+    HoldfastEnrol Heavy repeatable small(cost::never) enrols => enrolment::enrol,
+        Other("a join token, or management") new,
         Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
-    EnrolmentGrant Heavy => enrolment::grants::grant, "management" new, COMMON;
-    EnrolmentLeave Heavy repeatable small(cost::never) enrols => enrolment::leave::leave, "own secret" new, ALWAYS;
-    EnrolmentList Heavy lists(cost::settings_bytes) => admin::list, "operator:read" new, COMMON;
-    EnrolmentRenew Heavy vital small(cost::never) enrols => enrolment::renew, "none" new, ALWAYS;
-    EnrolmentRevoke Light => admin::revoke, "management" new, COMMON;
-    FencesForget Light => var::lock::fences_forget, "operator:write" new, COMMON;
-    ForceLeave Light => agent::force_leave, "agent:write", COMMON.records(AsIgnored);
+    EnrolmentGrant Heavy => enrolment::grants::grant, Management new, COMMON;
+    EnrolmentLeave Heavy repeatable small(cost::never) enrols => enrolment::leave::leave,
+        Other("own secret") new, ALWAYS;
+    EnrolmentList Heavy lists(cost::settings_bytes) => admin::list, Rule("operator:read") new, COMMON;
+    EnrolmentRenew Heavy vital small(cost::never) enrols => enrolment::renew, Anyone new, ALWAYS;
+    EnrolmentRevoke Light => admin::revoke, Management new, COMMON;
+    FencesForget Light => var::lock::fences_forget, Rule("operator:write") new, COMMON;
+    ForceLeave Light => agent::force_leave, Rule("agent:write"), COMMON.records(AsIgnored);
     HoldfastHealth Light vital needs(Need::Health) at_relay(RelayRequest::Health) probe => operator::health::own,
-        "none" new, COMMON;
-    HoldfastJoin Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
-    JoinTokenCreate Light => admin::create_join_token, "management" new, COMMON;
-    JoinTokenList Heavy lists(cost::settings_bytes) => admin::list_join_tokens, "operator:read" new, COMMON;
-    JoinTokenRevoke Heavy => admin::revoke_join_token, "management" new, COMMON;
-    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, "keys:write" new,
+        Anyone new, COMMON;
+    HoldfastJoin Light => agent::join, Rule("agent:write") (nomad "none"), COMMON.records(AsIgnored);
+    JoinTokenCreate Light => admin::create_join_token, Management new, COMMON;
+    JoinTokenList Heavy lists(cost::settings_bytes) => admin::list_join_tokens, Rule("operator:read") new, COMMON;
+    JoinTokenRevoke Heavy => admin::revoke_join_token, Management new, COMMON;
+    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, Rule("keys:write") new,
         Audit::with(&[KeyOps]);
-    KvBatch Light of_consul => kv::write::apply_batch, "keys:write" new, Audit::with(&[Objects("Writes", &["Verb",
+    KvBatch Light of_consul => kv::write::apply_batch, Rule("keys:write") new, Audit::with(&[Objects("Writes", &["Verb",
         "Key"])]);
-    KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, "filtered" new,
+    KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, Other("filtered") new,
         Audit::with(&[Name("Prefix")]).records(WithValues);
-    KvRead Light small(cost::kv_read) of_consul => kv::read::read, "keys:read" new, Audit::with(&[Name("Key")]);
-    KvSessionCreate Light of_consul => kv::session::create, "keys:write" new, COMMON;
-    KvSessionCreateChecked Heavy of_consul => kv::session::create, "keys:write" new, COMMON;
-    KvSessionDestroy Light small(cost::kv_session) of_consul => kv::session::destroy, "own session" new, COMMON;
-    KvSessionList Heavy lists(cost::settings_bytes) of_consul => kv::session::list, "filtered" new, COMMON;
-    KvSessionNode Heavy lists(cost::settings_bytes) of_consul => kv::session::list_of_node, "filtered" new, COMMON;
-    KvSessionRead Light of_consul => kv::session::read, "filtered" new, COMMON;
-    KvSessionRenew Light repeatable keepalive of_consul => kv::session::renew, "own session" new, COMMON;
-    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, "keys:write" new,
+    KvRead Light small(cost::kv_read) of_consul => kv::read::read, Rule("keys:read") new, Audit::with(&[Name("Key")]);
+    KvSessionCreate Light of_consul => kv::session::create, Rule("keys:write") new, COMMON;
+    KvSessionCreateChecked Heavy of_consul => kv::session::create, Rule("keys:write") new, COMMON;
+    KvSessionDestroy Light small(cost::kv_session) of_consul => kv::session::destroy, Other("own session") new, COMMON;
+    KvSessionList Heavy lists(cost::settings_bytes) of_consul => kv::session::list, Other("filtered") new, COMMON;
+    KvSessionNode Heavy lists(cost::settings_bytes) of_consul => kv::session::list_of_node,
+        Other("filtered") new, COMMON;
+    KvSessionRead Light of_consul => kv::session::read, Other("filtered") new, COMMON;
+    KvSessionRenew Light repeatable keepalive of_consul => kv::session::renew, Other("own session") new, COMMON;
+    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, Rule("keys:write") new,
         Audit::with(&[KeyOps]);
-    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, "keys:read" new,
+    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, Rule("keys:read") new,
         Audit::with(&[KeyOps]).records(Afterwards);
-    LockBreak Light => var::lock::lock_break, "variables:destroy" new, NAMESPACED;
-    LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, "filtered" new,
+    LockBreak Light => var::lock::lock_break, Variables("variables:destroy") new, NAMESPACED;
+    LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, Other("filtered") new,
         NAMESPACED;
-    LockRead Light needs(Need::Waiters) => var::lock::lock_read, "variables:lock-read" new, NAMESPACED;
-    NamespaceCas Light => check_and_set::put_namespace, "management" new, COMMON;
-    NamespaceDeleteCas Light => check_and_set::delete_namespace, "management" new, COMMON;
-    NodeChecks Light => service::read::node_checks, "node:read" new, COMMON;
-    NodeForceLeave Heavy repeatable agentless => node::leave::force_leave, "node:write" new,
+    LockRead Light needs(Need::Waiters) => var::lock::lock_read, Variables("variables:lock-read") new, NAMESPACED;
+    NamespaceCas Light => check_and_set::put_namespace, Management new, COMMON;
+    NamespaceDeleteCas Light => check_and_set::delete_namespace, Management new, COMMON;
+    NodeChecks Light => service::read::node_checks, NodeRead new, COMMON;
+    NodeForceLeave Heavy repeatable agentless => node::leave::force_leave, Rule("node:write") new,
         Audit::with(&[Name("Node")]).records(Always);
-    NodeHeard Light needs(Need::NodeHeard) => node::read::last_heartbeat, "node:read" new, COMMON;
-    NodeHolder Light of_node => node::holder::ask, "own secret" new, COMMON;
-    NodePing Light vital of_node => node::ping::ping, "own secret" new, COMMON;
-    PolicyCas Heavy => check_and_set::put_policy, "management" new, COMMON;
-    PolicyDeleteCas Light => check_and_set::delete_policy, "management" new, COMMON;
-    RecoveryKeyRead Light => recovery_key::read, "management" new, ALWAYS;
-    RecoveryKeyStatus Light => recovery_key::status, "filtered" new, COMMON;
-    RecoveryKeyWrite Light => recovery_key::write, "management" new, ALWAYS;
-    HoldfastRelay Light at_relay(RelayRequest::Table) => agent::no_relay, "none" new, COMMON;
-    RelayMove Light at_relay(RelayRequest::Leave) => agent::no_relay, "none" new,
+    NodeHeard Light needs(Need::NodeHeard) => node::read::last_heartbeat, NodeRead new, COMMON;
+    NodeHolder Light of_node => node::holder::ask, Other("own secret") new, COMMON;
+    NodePing Light vital of_node => node::ping::ping, Other("own secret") new, COMMON;
+    PolicyCas Heavy => check_and_set::put_policy, Management new, COMMON;
+    PolicyDeleteCas Light => check_and_set::delete_policy, Management new, COMMON;
+    RecoveryKeyRead Light => recovery_key::read, Management new, ALWAYS;
+    RecoveryKeyStatus Light => recovery_key::status, Other("filtered") new, COMMON;
+    RecoveryKeyWrite Light => recovery_key::write, Management new, ALWAYS;
+    HoldfastRelay Light at_relay(RelayRequest::Table) => agent::no_relay, Anyone new, COMMON;
+    RelayMove Light at_relay(RelayRequest::Leave) => agent::no_relay, Anyone new,
         Audit::with(&[Name("Server")]).records(Always);
-    HoldfastReload Light remedy at_relay(RelayRequest::Reload) => agent::reload, "agent:write", ALWAYS;
-    RoleCas Light => check_and_set::put_role, "management" new, COMMON;
-    RoleDeleteCas Light => check_and_set::delete_role, "management" new, COMMON;
-    SecretRotate Light => operator::raft::rotate_secret, "management" new, ALWAYS;
-    ServerConditions Light vital regional needs(Need::Health) => operator::health::of_servers, "operator:read" new,
-        COMMON;
-    HoldfastServers Light any_region watches_servers => status::servers, "none" new, COMMON;
-    ServiceHealth Heavy lists(cost::names_bytes) => service::read::health, "namespace:read-job" new, NAMESPACED;
-    ServiceInstances Heavy lists(cost::instances_bytes) lookup => service::read::instances, "namespace:read-job" new,
-        NAMESPACED;
-    ServiceMaintenance Light => to_node::pass_on, "node:write" new,
+    HoldfastReload Light remedy at_relay(RelayRequest::Reload) => agent::reload, Rule("agent:write"), ALWAYS;
+    RoleCas Light => check_and_set::put_role, Management new, COMMON;
+    RoleDeleteCas Light => check_and_set::delete_role, Management new, COMMON;
+    SecretRotate Light => operator::raft::rotate_secret, Management new, ALWAYS;
+    ServerConditions Light vital regional needs(Need::Health) => operator::health::of_servers,
+        Rule("operator:read") new, COMMON;
+    HoldfastServers Light any_region watches_servers => status::servers, Anyone new, COMMON;
+    ServiceHealth Heavy lists(cost::names_bytes) => service::read::health, Rule("namespace:read-job") new, NAMESPACED;
+    ServiceInstances Heavy lists(cost::instances_bytes) lookup => service::read::instances,
+        Rule("namespace:read-job") new, NAMESPACED;
+    ServiceMaintenance Light => to_node::pass_on, Rule("node:write") new,
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
-    ServicePublish Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish, "own secret" new,
+    ServicePublish Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish,
+        Other("own secret") new,
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    ServicePublishPart Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish, "own secret" new,
+    ServicePublishPart Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish,
+        Other("own secret") new,
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    ServiceSummaries Heavy lists(cost::names_bytes) lookup => service::read::summaries, "namespace:read-job" new,
+    ServiceSummaries Heavy lists(cost::names_bytes) lookup => service::read::summaries, Rule("namespace:read-job") new,
         NAMESPACED;
-    SilentNodes Heavy lists(cost::settings_bytes) => node::silence::list, "node:read" new, COMMON;
-    HoldfastTop Light regional => operator::top::clients, "operator:read" new, COMMON;
-    VariableHistory Heavy small(cost::never) => var::history::list, "variables:read" new, NAMESPACED;
-    VariableHistoryErase Light => var::history::erase, "variables:history, and destroy" new, NAMESPACED;
-    VariableVersion Light => var::history::read, "variables:history" new, NAMESPACED.records(Always);
-    VariablesAt Heavy small(cost::never) => var::history::tree::past, "filtered" new, TREE.in_namespace();
-    VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, "filtered" new, NAMESPACED;
-    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => var::history::tree::stat, "filtered" new,
-        NAMESPACED;
-    VariablesTxn Heavy batched => var::write::txn, "variables:write" new, Audit::with(&[VarOps]).in_namespace();
-    HostVolumeList Light => stubs::list_freely, "filtered" (nomad "namespace:host-volume-read"), COMMON;
-    JobList Light => stubs::list_jobs, "namespace:list-jobs", COMMON;
-    KeyringDelete Light => keyring::delete, "operator:keyring-delete", COMMON;
-    KeyringList Light => keyring::list, "operator:keyring-read", COMMON;
-    KeyringListPublic Light => keyring::list_public, "none", COMMON;
-    KeyringRotate Light => keyring::rotate, "operator:keyring-rotate", ALWAYS;
-    DeleteNamespaces Light => namespace::delete, "management", COMMON;
-    GetNamespace Heavy lists(cost::settings_bytes) => namespace::get, "namespace", COMMON;
-    GetNamespaces Heavy lists(cost::settings_bytes) => namespace::get_set, "management", COMMON;
-    ListNamespaces Heavy lists(cost::settings_bytes) => namespace::list, "filtered", COMMON;
-    UpsertNamespaces Light => namespace::upsert, "management", COMMON;
-    NodeBatchDeregister Heavy agentless => node::admin::batch_deregister, "node:write", COMMON;
-    NodeDeregister Light agentless => node::admin::deregister, "node:write", COMMON;
-    NodeEmitEvents Light of_node => node::client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
-    NodeEvaluate Light => node::admin::evaluate, "node:write", COMMON;
-    NodeGetAllocs Light => node::client::get_allocs, "node:read", COMMON;
-    NodeGetClientAllocs Light of_node => node::client::get_client_allocs, "own secret", COMMON;
-    NodeGetNode Light small(cost::one_node) => node::read::get_node, "node:read, or own pool", COMMON;
-    NodeList Heavy lists(cost::settings_bytes) => node::read::list, "node:read", COMMON;
-    NodeRegister Light heartbeat of_node registers => registration::register, "own secret", COMMON;
-    NodeUpdateAlloc Light of_node => node::client::update_alloc, "own secret", COMMON;
-    NodeUpdateDrain Light agentless => node::admin::update_drain, "node:write, or own", COMMON;
-    NodeUpdateEligibility Light agentless => node::admin::update_eligibility, "node:write", COMMON;
-    NodeUpdateStatus Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
-    NodeIdentityGet Light => to_node::pass_on, "node:read", COMMON;
-    NodeIdentityRenew Light => to_node::pass_on, "node:write", ALWAYS;
-    NodeMetaApply Light => to_node::pass_on, "node:write", ALWAYS;
-    NodeMetaRead Light => to_node::pass_on, "node:read", COMMON;
-    DeleteNodePools Heavy => node::pool::delete, "node_pool:delete", COMMON;
-    GetNodePool Heavy lists(cost::settings_bytes) => node::pool::get, "node_pool:read", COMMON;
-    NodePoolList Heavy lists(cost::settings_bytes) => node::pool::list, "filtered", COMMON;
-    NodePoolListJobs Light => node::pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
-    NodePoolListNodes Heavy lists(cost::settings_bytes) => node::read::list_of_pool, "node_pool:read, and node:read",
-        COMMON;
-    UpsertNodePools Light => node::pool::upsert, "node_pool:write", COMMON;
-    OperatorAutopilotGetConfiguration Light => autopilot::configuration, "operator:read", COMMON;
-    OperatorAutopilotSetConfiguration Light => autopilot::set_configuration, "operator:write", COMMON;
-    OperatorRaftGetConfiguration Light => operator::raft::raft_configuration, "management", COMMON;
-    OperatorRaftRemovePeerByAddress Light => operator::raft::raft_remove_peer_by_address, "management",
+    SilentNodes Heavy lists(cost::settings_bytes) => node::silence::list, NodeRead new, COMMON;
+    HoldfastTop Light regional => operator::top::clients, Rule("operator:read") new, COMMON;
+    VariableHistory Heavy small(cost::never) => var::history::list, Variables("variables:read") new, NAMESPACED;
+    VariableHistoryErase Light => var::history::erase, Variables("variables:history, and destroy") new, NAMESPACED;
+    VariableVersion Light => var::history::read, Variables("variables:history") new, NAMESPACED.records(Always);
+    VariablesAt Heavy small(cost::never) => var::history::tree::past, Other("filtered") new, TREE.in_namespace();
+    VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, Other("filtered") new, NAMESPACED;
+    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => var::history::tree::stat,
+        Other("filtered") new, NAMESPACED;
+    VariablesTxn Heavy batched => var::write::txn,
+        Variables("variables:write") new, Audit::with(&[VarOps]).in_namespace();
+    HostVolumeList Light => stubs::list_freely, Other("filtered") (nomad "namespace:host-volume-read"), COMMON;
+    JobList Light => stubs::list_jobs, Rule("namespace:list-jobs"), COMMON;
+    KeyringDelete Light => keyring::delete, Rule("operator:keyring-delete"), COMMON;
+    KeyringList Light => keyring::list, Rule("operator:keyring-read"), COMMON;
+    KeyringListPublic Light => keyring::list_public, Anyone, COMMON;
+    KeyringRotate Light => keyring::rotate, Rule("operator:keyring-rotate"), ALWAYS;
+    DeleteNamespaces Light => namespace::delete, Management, COMMON;
+    GetNamespace Heavy lists(cost::settings_bytes) => namespace::get, Namespace, COMMON;
+    GetNamespaces Heavy lists(cost::settings_bytes) => namespace::get_set, Management, COMMON;
+    ListNamespaces Heavy lists(cost::settings_bytes) => namespace::list, Other("filtered"), COMMON;
+    UpsertNamespaces Light => namespace::upsert, Management, COMMON;
+    NodeBatchDeregister Heavy agentless => node::admin::batch_deregister, Rule("node:write"), COMMON;
+    NodeDeregister Light agentless => node::admin::deregister, Rule("node:write"), COMMON;
+    NodeEmitEvents Light of_node => node::client::emit_events,
+        Other("own secret"), Audit::with(&[MapKeys("NodeEvents")]);
+    NodeEvaluate Light => node::admin::evaluate, Rule("node:write"), COMMON;
+    NodeGetAllocs Light => node::client::get_allocs, NodeRead, COMMON;
+    NodeGetClientAllocs Light of_node => node::client::get_client_allocs, Other("own secret"), COMMON;
+    NodeGetNode Light small(cost::one_node) => node::read::get_node, Rule("node:read, or own pool"), COMMON;
+    NodeList Heavy lists(cost::settings_bytes) => node::read::list, NodeRead, COMMON;
+    NodeRegister Light heartbeat of_node registers => registration::register, Other("own secret"), COMMON;
+    NodeUpdateAlloc Light of_node => node::client::update_alloc, Other("own secret"), COMMON;
+    NodeUpdateDrain Light agentless => node::admin::update_drain, Rule("node:write, or own"), COMMON;
+    NodeUpdateEligibility Light agentless => node::admin::update_eligibility, Rule("node:write"), COMMON;
+    NodeUpdateStatus Light heartbeat of_node => heartbeat::update_status, Other("own secret"), COMMON;
+    NodeIdentityGet Light => to_node::pass_on, NodeRead, COMMON;
+    NodeIdentityRenew Light => to_node::pass_on, Rule("node:write"), ALWAYS;
+    NodeMetaApply Light => to_node::pass_on, Rule("node:write"), ALWAYS;
+    NodeMetaRead Light => to_node::pass_on, NodeRead, COMMON;
+    DeleteNodePools Heavy => node::pool::delete, Rule("node_pool:delete"), COMMON;
+    GetNodePool Heavy lists(cost::settings_bytes) => node::pool::get, Rule("node_pool:read"), COMMON;
+    NodePoolList Heavy lists(cost::settings_bytes) => node::pool::list, Other("filtered"), COMMON;
+    NodePoolListJobs Light => node::pool::jobs, Rule("node_pool:read, and namespace:list-jobs"), COMMON;
+    NodePoolListNodes Heavy lists(cost::settings_bytes) => node::read::list_of_pool,
+        Rule("node_pool:read, and node:read"), COMMON;
+    UpsertNodePools Light => node::pool::upsert, Rule("node_pool:write"), COMMON;
+    OperatorAutopilotGetConfiguration Light => autopilot::configuration, Rule("operator:read"), COMMON;
+    OperatorAutopilotSetConfiguration Light => autopilot::set_configuration, Rule("operator:write"), COMMON;
+    OperatorRaftGetConfiguration Light => operator::raft::raft_configuration, Management, COMMON;
+    OperatorRaftRemovePeerByAddress Light => operator::raft::raft_remove_peer_by_address, Management,
         Audit::with(&[Name("Address")]).records(Always);
-    OperatorRaftRemovePeerById Light => operator::raft::raft_remove_peer, "management", ALWAYS;
-    OperatorSchedulerGetConfiguration Light => autopilot::scheduler_configuration, "operator:read", COMMON;
-    OperatorSchedulerSetConfiguration Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
-    OperatorServerHealth Light vital needs(Need::Health) => autopilot::server_health, "operator:read", COMMON;
-    OperatorTransferLeadershipToPeer Light remedy => operator::raft::transfer_leadership, "management",
+    OperatorRaftRemovePeerById Light => operator::raft::raft_remove_peer, Management, ALWAYS;
+    OperatorSchedulerGetConfiguration Light => autopilot::scheduler_configuration, Rule("operator:read"), COMMON;
+    OperatorSchedulerSetConfiguration Light => autopilot::set_scheduler_configuration, Rule("operator:write"), COMMON;
+    OperatorServerHealth Light vital needs(Need::Health) => autopilot::server_health, Rule("operator:read"), COMMON;
+    OperatorTransferLeadershipToPeer Light remedy => operator::raft::transfer_leadership, Management,
         Audit::with(&[Name("Address")]).records(Always);
-    RegionList Light any_region => status::regions, "none", COMMON;
-    ScalingListPolicies Light => stubs::list, "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
-    SearchPrefixSearch Heavy => search::prefix, "filtered", COMMON;
-    ServiceDeleteById Light agentless => service::delete::delete, "namespace:submit-job, or own", NAMESPACED;
+    RegionList Light any_region => status::regions, Anyone, COMMON;
+    ScalingListPolicies Light => stubs::list,
+        Rule("namespace:read-job") (nomad "namespace:list-scaling-policies"), COMMON;
+    SearchPrefixSearch Heavy => search::prefix, Other("filtered"), COMMON;
+    ServiceDeleteById Light agentless => service::delete::delete, Rule("namespace:submit-job, or own"), NAMESPACED;
     ServiceGetService Heavy small(cost::one_service) lists(cost::instances_bytes) lookup => service::read::get,
-        "namespace:read-job", NAMESPACED;
-    ServiceList Heavy lists(cost::names_bytes) lookup => service::read::list, "namespace:read-job", NAMESPACED;
-    SessionClose Light of_session => session::close, "own session" new, SESSION;
-    SessionKeepAlive Light repeatable keepalive of_session => session::keep_alive, "own session" new, SESSION;
-    SessionList Heavy => session::list, "operator:read" new, SESSION;
-    SessionOpen Light vital repeatable => session::open, "a token" new, SESSION;
-    SessionOutcome Light of_session => session::outcome, "own session" new, SESSION;
-    StatusHasNodeConn Light needs(Need::NodeConn) => status::has_node_conn, "none", COMMON;
-    StatusLeader Light vital probe => status::leader, "none", COMMON;
-    StatusMembers Light regional lenient_region => status::members, "node:read", COMMON;
-    StatusPeers Light => status::peers, "none", COMMON;
-    StatusPing Light vital any_region at_relay(RelayRequest::Ping) probe => status::ping, "none", COMMON;
-    StatusRaftStats Light regional => status::raft_stats, "none", COMMON;
-    SystemGarbageCollect Light => stubs::collect_garbage, "management", COMMON;
-    VariablesApply Light batched => var::write::apply, "variables:write", Audit::with(&[Var]).in_namespace();
-    VariablesList Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list, "filtered",
+        Rule("namespace:read-job"), NAMESPACED;
+    ServiceList Heavy lists(cost::names_bytes) lookup => service::read::list, Rule("namespace:read-job"), NAMESPACED;
+    SessionClose Light of_session => session::close, Other("own session") new, SESSION;
+    SessionKeepAlive Light repeatable keepalive of_session => session::keep_alive, Other("own session") new, SESSION;
+    SessionList Heavy => session::list, Rule("operator:read") new, SESSION;
+    SessionOpen Light vital repeatable => session::open, Token new, SESSION;
+    SessionOutcome Light of_session => session::outcome, Other("own session") new, SESSION;
+    StatusHasNodeConn Light needs(Need::NodeConn) => status::has_node_conn, Anyone, COMMON;
+    StatusLeader Light vital probe => status::leader, Anyone, COMMON;
+    StatusMembers Light regional lenient_region => status::members, NodeRead, COMMON;
+    StatusPeers Light => status::peers, Anyone, COMMON;
+    StatusPing Light vital any_region at_relay(RelayRequest::Ping) probe => status::ping, Anyone, COMMON;
+    StatusRaftStats Light regional => status::raft_stats, Anyone, COMMON;
+    SystemGarbageCollect Light => stubs::collect_garbage, Management, COMMON;
+    VariablesApply Light batched => var::write::apply, Variables("variables:write"), Audit::with(&[Var]).in_namespace();
+    VariablesList Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list, Other("filtered"),
         Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
-    VariablesRead Light => var::read::read, "variables:read", NAMESPACED;
-    VariablesRenewLock Light vital => var::lock::renew_lock, "variables:write", NAMESPACED;
+    VariablesRead Light => var::read::read, Variables("variables:read"), NAMESPACED;
+    VariablesRenewLock Light vital => var::lock::renew_lock, Variables("variables:write"), NAMESPACED;
 }
 
 /// Like `methods`, for [`STREAMING`] and [`STREAMING_ROWS`]. A row has no weight, and `may_go_on` follows its handler.
 macro_rules! streaming_methods {
     ($($method:ident $($flag:ident)* => $run:expr, $may_go_on:expr,
-        $permission:literal $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
+        $permission:ident $(($rule:literal))? $($new:ident)? $((nomad $nomad:literal))?, $audit:expr;)*) => {
         enum StreamPosition { $($method),* }
 
         /// All streaming methods, sorted by name.
@@ -492,21 +537,22 @@ macro_rules! streaming_methods {
 
         /// The rows of [`STREAMING`], in the same order.
         static STREAMING_ROWS: &[Row; declared::STREAMING.len()] =
-            &[$(row_of!($method $($flag)*, $permission, $audit, $($new)? $((nomad $nomad))?),)*];
+            &[$(row_of!($method $($flag)*, Permission::$permission $(($rule))?,
+                $audit, $($new)? $((nomad $nomad))?),)*];
     };
 }
 
 streaming_methods! {
-    AgentMonitor logs => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
-    AllocationsExec => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), ALWAYS;
+    AgentMonitor logs => agent::monitor, agent::monitor_still_allowed, AgentRead, COMMON;
+    AllocationsExec => agent::about_alloc, never_open, Namespace (nomad "namespace:alloc-exec"), ALWAYS;
     // An open subscription is authorized by `event::still_allowed` instead.
-    EventStream events => event::stream, |_, _, _| true, "node:read and others", COMMON;
-    FileSystemLogs => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
-    FileSystemStream => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
-    KvExport downloads of_consul => export::stream, export::may_go_on, "filtered" new, TREE;
-    VariablesExport downloads => export::stream, export::may_go_on, "filtered" new, TREE.in_namespace();
-    OperatorSnapshotRestore uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
-    OperatorSnapshotSave downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
+    EventStream events => event::stream, |_, _, _| true, Rule("node:read and others"), COMMON;
+    FileSystemLogs => agent::about_alloc, never_open, Namespace (nomad "namespace:read-logs"), COMMON;
+    FileSystemStream => agent::about_alloc, never_open, Namespace (nomad "namespace:read-fs"), COMMON;
+    KvExport downloads of_consul => export::stream, export::may_go_on, Other("filtered") new, TREE;
+    VariablesExport downloads => export::stream, export::may_go_on, Other("filtered") new, TREE.in_namespace();
+    OperatorSnapshotRestore uploads => snapshot::restore, snapshot::still_restores, Management, ALWAYS;
+    OperatorSnapshotSave downloads => snapshot::save, snapshot::still_saves, Rule("operator:snapshot-save"), ALWAYS;
 }
 
 /// The `may_go_on` of streams that are always refused.

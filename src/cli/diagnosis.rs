@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::api::methods::row;
+use crate::api::methods::{Permission, row};
 use crate::cli::enrolment::machine_profile::choice::with_readers;
 use crate::cli::{Context, Failure};
 use crate::client::{Class, Error};
@@ -137,12 +137,12 @@ fn holder(token: &AclToken) -> Option<String> {
 
 /// Returns the permission that a request needs, in the notation of holdfast-rights(7).
 fn needed(method: &str, argument: &[u8]) -> Option<String> {
-    let permission = row(method)?.permission;
+    let (required, permission) = row(method).map(|row| (row.permission, row.permission.notation()))?;
     let on = |permission: &str, path: &str, namespace: &str| {
         let namespace = if namespace.is_empty() { "default" } else { namespace };
         format!("{permission} on {path:?} in the namespace {namespace:?}")
     };
-    let needs = match (method, permission) {
+    let needs = match (method, required) {
         (methods::VariablesApply::NAME, _) => {
             let request = VariablesApplyRequest::from_bytes(argument).ok()?;
             let var = request.var?;
@@ -160,22 +160,24 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
              namespace for --topic Variable, and a management token for other topics or for all"
                 .to_owned()
         }
-        (_, "management" | "own, or management" | "acl, or management") => "a management token".to_owned(),
+        (_, Permission::Management | Permission::OwnOrManagement | Permission::AclOrManagement) => {
+            "a management token".to_owned()
+        }
         (methods::NodeDeregister::NAME | methods::NodeUpdateDrain::NAME | methods::NodeUpdateEligibility::NAME, _) => {
             "node:write and, for a node without an agent, the permission to publish its services".to_owned()
         }
         (methods::ServiceDeleteById::NAME, _) => {
             "namespace:submit-job or delete-service-registration and, on a node without an agent, node:write".to_owned()
         }
-        (_, "a token") => "a valid token".to_owned(),
-        (_, "namespace") => "a capability in the namespace".to_owned(),
-        _ if permission.starts_with("variables:") => {
+        (_, Permission::Token) => "a valid token".to_owned(),
+        (_, Permission::Namespace) => "a capability in the namespace".to_owned(),
+        (_, Permission::Variables(_)) => {
             // These requests all have the fields `Path` and `Namespace`.
             let request = LockBreakRequest::from_bytes(argument).ok()?;
             on(permission, &request.path, &request.write.namespace)
         }
-        _ if permission.contains(':') => permission.to_owned(),
-        _ => return None,
+        (_, Permission::NodeRead | Permission::AgentRead | Permission::Rule(_)) => permission.to_owned(),
+        (_, Permission::Anyone | Permission::Other(_)) => return None,
     };
     Some(format!("the request needs {needs}"))
 }

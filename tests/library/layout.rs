@@ -273,7 +273,6 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("cli/var/tree/import.rs", ".action != DENIED"),
     ("api/acl/consul/mod.rs", "INITIAL_TOKEN_NAME"),
     ("edge/storage/cluster_file.rs", "ADDRESSES_FORMAT"),
-    ("api/", "permission =="),
     ("edge/net/own_address.rs", "host LOCAL"),
     ("", "event.message"),
     ("cli/doctor/host.rs", "Max open files"),

@@ -393,7 +393,8 @@ fn every_method_and_route_that_changes_something_is_recorded() {
                 "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService" | "Holdfast.VariableHistory"
             )
     };
-    let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
+    let served =
+        methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission.notation()));
     let missing: Vec<&str> =
         served.map(|row| row.name).filter(|name| !records_success(name) && !is_read(name)).collect();
     assert_eq!(missing, [""; 0]);

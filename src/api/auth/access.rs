@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::api::methods::Permission;
 use crate::base::id::Index;
 use crate::base::time::WallTime;
 use crate::base::uuid::is_uuid;
@@ -335,14 +336,14 @@ pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bo
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would
 /// deny every call, so the arguments need not be read.
 pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx: &Ctx) -> bool {
-    let permission = crate::api::methods::row(method).map_or("none", |row| row.permission);
-    if permission == "none" {
+    let permission = crate::api::methods::row(method).map_or(Permission::Anyone, |row| row.permission);
+    if permission == Permission::Anyone {
         return true;
     }
     identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
-        "management" => acl.management,
-        "acl, or management" => acl.management || acl.writes_consul_acls().is_some(),
-        rule if rule.contains(':') => {
+        Permission::Management => acl.management,
+        Permission::AclOrManagement => acl.management || acl.writes_consul_acls().is_some(),
+        Permission::NodeRead | Permission::AgentRead | Permission::Variables(_) | Permission::Rule(_) => {
             acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
         }
         _ => true,

@@ -15,7 +15,7 @@ use crate::wire::patch::{Patch, patched, text_at};
 use super::version;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, coded, namespace_or_default};
 use crate::api::auth::access::access;
-use crate::api::methods::Row;
+use crate::api::methods::{Permission, Row};
 use crate::api::outcome::{Outcome, ToNode};
 use crate::api::{Ctx, Request};
 
@@ -26,7 +26,7 @@ pub(crate) const NO_PATH: &str = "No path to node";
 pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, state, ctx)?;
-    let reads = Row::of(request.method).permission == "node:read";
+    let reads = Row::of(request.method).permission == Permission::NodeRead;
     access.require(access.acl.node_write() || (reads && access.acl.node_read()))?;
     if args.node_id.is_empty() {
         return Err("missing NodeID".into());
@@ -44,7 +44,7 @@ pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, state, ctx)?;
     access.require(ctx.server.acl_enabled)?;
-    let reads = Row::of(request.method).permission == "agent:read";
+    let reads = Row::of(request.method).permission == Permission::AgentRead;
     access.require(access.acl.agent_write() || (reads && access.acl.agent_read()))?;
     if args.node_id.is_empty() {
         return Err(coded(400, format_args!("{} answers for nodes only: NodeID is missing", request.method)));

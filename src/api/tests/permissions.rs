@@ -25,7 +25,7 @@ enum Requirement {
 
 /// Returns the requirement that the method's row declares.
 fn wants(name: &str) -> Requirement {
-    let right = methods::row(name).unwrap().permission;
+    let right = methods::row(name).unwrap().permission.notation();
     match right {
         "none" | "not served" | "nobody" => Requirement::Nothing,
         "a token" => Requirement::Token,

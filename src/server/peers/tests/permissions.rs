@@ -189,7 +189,7 @@ fn methods() -> String {
     });
     let mut table = String::new();
     for row in methods::rows() {
-        let _ = write!(table, "{:<36}{:<23}", row.name, row.permission);
+        let _ = write!(table, "{:<36}{:<23}", row.name, row.permission.notation());
         for (column, token) in ["", NARROW, ""].into_iter().enumerate() {
             let body = arguments(row.name, token);
             let verdicts: Vec<Option<String>> = (0..3)

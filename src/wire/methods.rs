@@ -28,6 +28,13 @@ pub trait Unary: RpcMethod<Reply: Msg> {}
 
 impl<M: RpcMethod<Reply: Msg>> Unary for M {}
 
+/// A method that takes an `A`: its request, or a type with further fields, which only some servers read.
+#[cfg(feature = "server")]
+pub(crate) trait Takes<A: Msg>: RpcMethod {}
+
+#[cfg(feature = "server")]
+impl<M: RpcMethod> Takes<M::Request> for M {}
+
 /// The reply of a streaming method.
 #[derive(Debug)]
 pub enum Streamed {}

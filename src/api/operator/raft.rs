@@ -11,7 +11,7 @@ use crate::wire::body::operator::{
 use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
 use crate::wire::methods::{
     HoldfastConnections, OperatorRaftGetConfiguration, OperatorRaftRemovePeerByAddress, OperatorRaftRemovePeerById,
-    OperatorTransferLeadershipToPeer, SecretRotate,
+    OperatorTransferLeadershipToPeer, SecretRotate, Takes,
 };
 use crate::wire::msgpack::Msg;
 
@@ -70,6 +70,8 @@ fn raft_server(server: &ServerEntry, ctx: &Ctx) -> RaftServer {
 pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
     ctx.servers.iter().filter(|server| server.is_member)
 }
+
+impl Takes<RaftPeerRequest> for OperatorRaftRemovePeerById {}
 
 /// Operator.RaftRemovePeerByID. Consul's route may give an address instead.
 pub(in crate::api) fn raft_remove_peer(

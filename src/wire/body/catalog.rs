@@ -106,22 +106,22 @@ wire_structs! {
 impl CatalogRequest {
     /// Encodes the fields that are set.
     pub(crate) fn to_sparse(&self) -> Arc<[u8]> {
+        shared(|e| SparseMap::write(e, |map| self.add_to(map)))
+    }
+
+    pub(crate) fn add_to(&self, map: &mut SparseMap<'_>) {
         let CatalogRequest { view, name, instance, tags, passing, datacenter, domain, node_meta, version: _, query } =
             self;
-        shared(|e| {
-            SparseMap::write(e, |map| {
-                map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
-                map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
-                map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
-                map.flag("AllowStale", query.allow_stale).text("Instance", instance).text("Domain", domain);
-                if !tags.is_empty() {
-                    tags.encode(map.field("Tags"));
-                }
-                if !node_meta.is_empty() {
-                    node_meta.encode(map.field("NodeMeta"));
-                }
-            });
-        })
+        map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
+        map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
+        map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
+        map.flag("AllowStale", query.allow_stale).text("Instance", instance).text("Domain", domain);
+        if !tags.is_empty() {
+            tags.encode(map.field("Tags"));
+        }
+        if !node_meta.is_empty() {
+            node_meta.encode(map.field("NodeMeta"));
+        }
     }
 }
 

@@ -8,10 +8,12 @@ use crate::api::http::router::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
 use crate::wire::body::catalog::{CatalogRequest, RaftConfigurationRequest, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::methods::{self};
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Takes};
 
 use super::{ConsulRendering, ConsulRequest};
+
+impl Takes<RaftConfigurationRequest> for methods::OperatorRaftGetConfiguration {}
+impl Takes<RaftConfigurationRequest> for methods::OperatorServerHealth {}
 
 impl ConsulRequest<'_> {
     /// Plans a read under `catalog` or `health`.
@@ -39,18 +41,18 @@ impl ConsulRequest<'_> {
 
     pub(super) fn raft_configuration(&self) -> PlanResult {
         let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call_with_body(
+        self.call(
             methods::OperatorRaftGetConfiguration,
-            RaftConfigurationRequest { is_for_consul: true, query: self.read()? }.to_bytes(),
+            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
             kind,
         )
     }
 
     pub(super) fn autopilot_health(&self) -> PlanResult {
         let kind = ConsulRendering::Autopilot { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call_with_body(
+        self.call(
             methods::OperatorServerHealth,
-            RaftConfigurationRequest { is_for_consul: true, query: self.read()? }.to_bytes(),
+            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
             kind,
         )
     }
@@ -84,7 +86,7 @@ impl ConsulRequest<'_> {
             query: QueryOptions { filter: self.query.text("filter"), ..query },
         };
         let mut plan =
-            self.call_with_body(methods::HoldfastCatalog, arguments.to_sparse().to_vec(), ConsulRendering::Catalog)?;
+            self.sparse_call(methods::HoldfastCatalog, ConsulRendering::Catalog, |map| arguments.add_to(map))?;
         // One compressed response serves all watchers of a list, and is far cheaper to send to each.
         if let Plan::Call { view, .. } = &mut plan {
             view.gzip = arguments.query.min_query_index > 0 && accepts_gzip(self.request);

@@ -11,7 +11,7 @@ use crate::wire::body::kv::{
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::methods::{self};
-use crate::wire::msgpack::{Bytes, Msg, SparseMap, owned};
+use crate::wire::msgpack::{Bytes, Msg, SparseMap};
 
 use super::{ConsulRendering, ConsulRequest, bodies, paths};
 
@@ -51,14 +51,10 @@ impl ConsulRequest<'_> {
         }
         let kind = if self.query.has("raw") { ConsulRendering::Raw } else { ConsulRendering::Entries };
         let key = named(key)?;
-        // The arguments are a `KvReadRequest` without its zero values.
-        let body = owned(|e| {
-            SparseMap::write(e, |map| {
-                redirect.iter().for_each(|redirect| redirect.encode(map.field("Redirect")));
-                options.add_to(map.text("Key", key));
-            });
-        });
-        self.call_with_body(methods::KvRead, body, kind)
+        self.sparse_call(methods::KvRead, kind, |map| {
+            redirect.iter().for_each(|redirect| redirect.encode(map.field("Redirect")));
+            options.add_to(map.text("Key", key));
+        })
     }
 
     pub(super) fn put_key(&self) -> PlanResult {
@@ -96,18 +92,14 @@ impl ConsulRequest<'_> {
 
     fn apply(&self, op: KvOperation) -> PlanResult {
         let KvOperation { verb, key, value, flags, index, session } = op;
-        // The arguments are a `KvWriteRequest` without its zero values.
-        let body = owned(|e| {
-            SparseMap::write(e, |map| {
-                let ops = map.text("Region", &*self.info.region).text("AuthToken", self.token()).field("Ops");
-                ops.array(1);
-                SparseMap::write(ops, |op| {
-                    op.text("Verb", verb).text("Key", key).text("Value", value.0);
-                    op.unsigned("Flags", flags).unsigned("Index", index).text("Session", session);
-                });
+        self.sparse_call(methods::KvApply, ConsulRendering::Applied, |map| {
+            let ops = map.text("Region", &*self.info.region).text("AuthToken", self.token()).field("Ops");
+            ops.array(1);
+            SparseMap::write(ops, |op| {
+                op.text("Verb", verb).text("Key", key).text("Value", value.0);
+                op.unsigned("Flags", flags).unsigned("Index", index).text("Session", session);
             });
-        });
-        self.call_with_body(methods::KvApply, body, ConsulRendering::Applied)
+        })
     }
 
     pub(super) fn txn(&self) -> PlanResult {

@@ -8,7 +8,6 @@ use crate::wire::body::agentless::ForceLeaveRequest;
 use crate::wire::body::operator::RaftPeerRequest;
 use crate::wire::body::registration::TOKEN_BYTES_MAX;
 use crate::wire::methods::{self};
-use crate::wire::msgpack::Msg;
 
 use super::{ConsulRendering, ConsulRequest, registration};
 
@@ -64,6 +63,6 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));
         }
         let arguments = RaftPeerRequest { id, address, write: self.write_with_own_token() };
-        self.call_with_body(methods::OperatorRaftRemovePeerById, arguments.to_bytes(), ConsulRendering::Empty)
+        self.call(methods::OperatorRaftRemovePeerById, &arguments, ConsulRendering::Empty)
     }
 }

@@ -25,7 +25,8 @@ use crate::api::methods::Served;
 use crate::api::{self};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::http::HttpRequest;
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::Takes;
+use crate::wire::msgpack::{Msg, SparseMap, owned};
 
 pub(crate) use self::catalog::read_registration;
 pub(crate) use self::file::{owners_of_lone_checks, read_file, service_bodies};
@@ -184,15 +185,26 @@ impl ConsulRequest<'_> {
         WriteRequest { region: self.info.region.to_string(), auth_token: token.to_owned(), ..WriteRequest::default() }
     }
 
-    fn call<M: Served>(&self, method: M, arguments: &M::Request, kind: ConsulRendering) -> PlanResult {
-        self.call_with_body(method, arguments.to_bytes(), kind)
+    fn call<A: Msg>(&self, method: impl Served + Takes<A>, arguments: &A, kind: ConsulRendering) -> PlanResult {
+        let (method, body) = (api::served(method), arguments.to_bytes());
+        Ok(Plan::Call { method, body, marks: SessionFields::default(), view: self.rendering(kind), for_agent: None })
     }
 
-    /// Plans a call without compression. Go's client always offers gzip, which would cost more than the call.
-    fn call_with_body(&self, method: impl Served, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
+    /// Like [`ConsulRequest::call`], with the fields of the method's request that `write` adds.
+    fn sparse_call(
+        &self,
+        to: impl Served,
+        kind: ConsulRendering,
+        write: impl FnOnce(&mut SparseMap<'_>),
+    ) -> PlanResult {
+        let (method, body) = (api::served(to), owned(|e| SparseMap::write(e, write)));
+        Ok(Plan::Call { method, body, marks: SessionFields::default(), view: self.rendering(kind), for_agent: None })
+    }
+
+    /// Never compresses. Go's client always offers gzip, which would cost more than the call.
+    fn rendering(&self, kind: ConsulRendering) -> RenderOptions {
         let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));
-        let view = RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind };
-        Ok(Plan::Call { method: api::served(method), body, marks: SessionFields::default(), view, for_agent: None })
+        RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind }
     }
 
     /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.

@@ -4,13 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::served;
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::agentless::MemberRequest;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::methods::{self};
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Takes};
 
 use super::{PlanResult, RouteRequest};
 use crate::api::http::query::parse_int;
@@ -70,6 +68,8 @@ pub(super) fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::HoldfastReload, &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
 }
 
+impl Takes<HostRequest> for methods::AgentHost {}
+
 /// Requests the host information of a node or of a Nomad server.
 pub(super) fn host(ask: &RouteRequest<'_>) -> PlanResult {
     let (node_id, server_id) = (ask.query.text("node_id"), ask.query.text("server_id"));
@@ -78,7 +78,7 @@ pub(super) fn host(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(not_served(ask.request, ask.info).into());
     }
     let arguments = HostRequest { node_id, server_id, query: ask.read()? };
-    ask.call_with_body(served(methods::AgentHost), arguments.to_bytes(), Rendering::Whole(MetaHeaders::None))
+    ask.call(methods::AgentHost, &arguments, Rendering::Whole(MetaHeaders::None))
 }
 
 pub(super) fn metrics(ask: &RouteRequest<'_>) -> PlanResult {

@@ -4,10 +4,8 @@
 //! Source: Nomad's HTTP API documentation.
 
 use crate::api::methods::Served;
-use crate::api::{Method, served};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::methods::{self};
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Takes};
 use crate::wire_structs;
 
 use super::{PlanResult, RouteRequest};
@@ -68,16 +66,20 @@ wire_structs! {
     }
 }
 
-/// Plans a list whose arguments have fields that only a Nomad server reads.
-fn list(ask: &RouteRequest<'_>, method: &'static Method, arguments: &impl Msg, field: &'static str) -> PlanResult {
-    ask.call_with_body(method, arguments.to_bytes(), Rendering::List(field))
-}
+// Only a Nomad server reads the further fields.
+impl Takes<JobListRequest> for methods::JobList {}
+impl Takes<JobListRequest> for methods::NodePoolListJobs {}
+impl Takes<AllocListRequest> for methods::AllocList {}
+impl Takes<EvalListRequest> for methods::EvalList {}
+impl Takes<ScalingListRequest> for methods::ScalingListPolicies {}
+impl Takes<VolumeListRequest> for methods::HostVolumeList {}
+impl Takes<VolumeListRequest> for methods::CsiVolumeList {}
 
-pub(super) fn job_list(ask: &RouteRequest<'_>, method: impl Served) -> PlanResult {
+pub(super) fn job_list(ask: &RouteRequest<'_>, method: impl Served + Takes<JobListRequest>) -> PlanResult {
     let query = ask.read()?;
     let fields = JobFields { meta: ask.selects("meta")?.unwrap_or(false) };
     let arguments = JobListRequest { name: ask.part(0).to_owned(), fields, query };
-    list(ask, served(method), &arguments, "Jobs")
+    ask.call(method, &arguments, Rendering::List("Jobs"))
 }
 
 pub(super) fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
@@ -86,31 +88,29 @@ pub(super) fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
         resources: ask.selects("resources")?.unwrap_or(false),
         task_states: ask.selects("task_states")?.unwrap_or(true),
     };
-    list(ask, served(methods::AllocList), &AllocListRequest { fields, query }, "Allocations")
+    ask.call(methods::AllocList, &AllocListRequest { fields, query }, Rendering::List("Allocations"))
 }
 
 pub(super) fn evaluations(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments =
         EvalListRequest { job: ask.query.text("job"), status: ask.query.text("status"), query: ask.read()? };
-    list(ask, served(methods::EvalList), &arguments, "Evaluations")
+    ask.call(methods::EvalList, &arguments, Rendering::List("Evaluations"))
 }
 
 pub(super) fn scaling_policies(ask: &RouteRequest<'_>) -> PlanResult {
     let arguments = ScalingListRequest { job: ask.query.text("job"), kind: ask.query.text("type"), query: ask.read()? };
-    list(ask, served(methods::ScalingListPolicies), &arguments, "Policies")
+    ask.call(methods::ScalingListPolicies, &arguments, Rendering::List("Policies"))
 }
 
 pub(super) fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
-    let method = if ask.query.get("type") == Some("host") {
-        served(methods::HostVolumeList)
-    } else {
-        served(methods::CsiVolumeList)
-    };
     let arguments = VolumeListRequest {
         node_id: ask.query.text("node_id"),
         node_pool: ask.query.text("node_pool"),
         plugin_id: ask.query.text("plugin_id"),
         query: ask.read()?,
     };
-    list(ask, method, &arguments, "Volumes")
+    match ask.query.get("type") {
+        Some("host") => ask.call(methods::HostVolumeList, &arguments, Rendering::List("Volumes")),
+        _ => ask.call(methods::CsiVolumeList, &arguments, Rendering::List("Volumes")),
+    }
 }

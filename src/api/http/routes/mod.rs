@@ -25,7 +25,7 @@ use crate::api::{self, Method, UnknownMethod, served};
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
-use crate::wire::methods::RpcMethod;
+use crate::wire::methods::{RpcMethod, Takes};
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 use crate::wire::patch::replace_fields;
 
@@ -186,7 +186,7 @@ impl RouteRequest<'_> {
         }
         // The audit log reads `Path` as the name of the object, whatever the method is.
         let arguments = LockBreakRequest { path: self.part(0).to_owned(), write: self.write() };
-        Err(Refusal::NeedsBody(Box::new(self.call_with_body(served(method), arguments.to_bytes(), self.view.kind)?)))
+        Err(Refusal::NeedsBody(Box::new(self.planned(served(method), arguments.to_bytes(), self.view.kind)?)))
     }
 
     /// Decodes the JSON body, which holds arguments for `method`.
@@ -200,8 +200,8 @@ impl RouteRequest<'_> {
     }
 
     /// Plans a call.
-    pub(super) fn call<M: Served>(&self, method: M, arguments: &M::Request, kind: Rendering) -> PlanResult {
-        self.call_with_body(served(method), arguments.to_bytes(), kind)
+    pub(super) fn call<A: Msg>(&self, method: impl Served + Takes<A>, arguments: &A, kind: Rendering) -> PlanResult {
+        self.planned(served(method), arguments.to_bytes(), kind)
     }
 
     /// Plans a call whose only arguments are the query options.
@@ -218,11 +218,11 @@ impl RouteRequest<'_> {
     ) -> PlanResult {
         let mut e = Encoder { out: Vec::with_capacity(USUAL_ARGUMENT_BYTES + self.request.body.len()) };
         SparseMap::write(&mut e, write);
-        self.call_with_body(served(method), e.out, kind)
+        self.planned(served(method), e.out, kind)
     }
 
-    /// Plans a call with encoded arguments, such as those that only a Nomad server reads.
-    pub(super) fn call_with_body(&self, method: &'static Method, body: Vec<u8>, kind: Rendering) -> PlanResult {
+    /// The common end of [`RouteRequest::call`] and [`RouteRequest::sparse_call`], which routes use instead.
+    fn planned(&self, method: &'static Method, body: Vec<u8>, kind: Rendering) -> PlanResult {
         let is_as_catalog = self.info.is_below_consul && self.method() == "GET";
         let marked = is_as_catalog.then(|| replace_fields(&body, &[], &[(AS_CATALOG, true.to_bytes())])).flatten();
         let body = marked.map_or(body, |marked| marked.to_vec());

@@ -2,7 +2,6 @@
 //!
 //! Source: Nomad `command/agent/node_endpoint.go`.
 
-use crate::api::served;
 use crate::wire::body::node::DrainStrategy;
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::node_call::{
@@ -12,8 +11,7 @@ use crate::wire::body::node_call::{
 use crate::wire::body::node_pool::{
     NodePool, NodePoolDeleteRequest, NodePoolNodesRequest, NodePoolRequest, NodePoolUpsertRequest,
 };
-use crate::wire::methods::{self};
-use crate::wire::msgpack::Msg;
+use crate::wire::methods::{self, Takes};
 
 use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -118,6 +116,8 @@ pub(super) fn stats(ask: &RouteRequest<'_>) -> PlanResult {
 
 const METADATA: Rendering = Rendering::OfNode(&["Dynamic", "Meta", "Static"]);
 
+impl Takes<NodeMetaApplyRequest> for methods::NodeMetaApply {}
+
 pub(super) fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => ask.call(methods::NodeMetaRead, &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
@@ -125,7 +125,7 @@ pub(super) fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
             let mut arguments: NodeMetaApplyRequest = ask.body(methods::NodeMetaApply, shapes::NODE_META)?;
             arguments.node_id = wanted_node(ask, &arguments.node_id)?;
             arguments.query = ask.read()?;
-            ask.call_with_body(served(methods::NodeMetaApply), arguments.to_bytes(), METADATA)
+            ask.call(methods::NodeMetaApply, &arguments, METADATA)
         }
     }
 }

@@ -38,12 +38,15 @@ pub(crate) struct Route {
     pub(crate) parameters: &'static [&'static [&'static str]],
     /// What one of Consul's tokens needs, in the notation of `tests/rights.txt`. Empty on Nomad's port, where a route
     /// needs the permission of the method that it calls.
+    #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
     pub(crate) permission: &'static str,
     pub(crate) size: Size,
     /// The text of the 400 if the first wildcard is empty. If there is no text, it may be.
     pub(super) missing: &'static str,
     /// Whether the path must fit the pattern exactly. If not, it may have a further slash, or lack its wildcard.
     pub(super) exact: bool,
+    /// Whether the route refuses a token that the agent lends.
+    pub(super) unlent: bool,
     /// Whether a relay in front of Nomad's servers serves the route too.
     pub(super) at_nomad: bool,
 }
@@ -58,6 +61,7 @@ impl Route {
         size: Size::Message,
         missing: "",
         exact: true,
+        unlent: false,
         at_nomad: true,
     };
 

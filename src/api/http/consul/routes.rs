@@ -114,36 +114,37 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     POST "/v1/acl/login" [ALL ACL] "none" Small => |ask| ask.login();
     POST "/v1/acl/logout" [ALL ACL] "own secret" Small => |ask| ask.logout();
     GET "/v1/acl/token/self" [ALL READ ACL] "none" Small, exact => |ask| ask.own_token();
-    GET "/v1/acl/tokens" [ALL READ ACL ACL_LIST] "acl:read" Small => |ask| ask.list_acls(TOKEN);
-    PUT "/v1/acl/token" [ALL ACL] "acl:write" Rules
+    GET "/v1/acl/tokens" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(TOKEN);
+    PUT "/v1/acl/token" [ALL ACL] "acl:write" Rules, unlent
         => |ask| ask.store_acl(TOKEN, CREATE), else |ask| ask.without_id(TOKEN);
-    PUT "/v1/acl/token/:/clone" [ALL ACL] "acl:write" Rules, exact => |ask| ask.store_acl(TOKEN, CLONE);
-    GET "/v1/acl/token/:" [ALL READ ACL] "acl:read" Small, exact => |ask| ask.acl_by_id(TOKEN);
-    PUT DELETE "/v1/acl/token/:" [ALL ACL] "acl:write" Rules, exact => |ask| ask.change_acl(TOKEN);
-    GET "/v1/acl/policies" [ALL READ ACL ACL_LIST] "acl:read" Small => |ask| ask.list_acls(POLICY);
-    PUT "/v1/acl/policy" [ALL ACL] "acl:write" Rules
+    PUT "/v1/acl/token/:/clone" [ALL ACL] "acl:write" Rules, unlent, exact => |ask| ask.store_acl(TOKEN, CLONE);
+    GET "/v1/acl/token/:" [ALL READ ACL] "acl:read" Small, unlent, exact => |ask| ask.acl_by_id(TOKEN);
+    PUT DELETE "/v1/acl/token/:" [ALL ACL] "acl:write" Rules, unlent, exact => |ask| ask.change_acl(TOKEN);
+    GET "/v1/acl/policies" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(POLICY);
+    PUT "/v1/acl/policy" [ALL ACL] "acl:write" Rules, unlent
         => |ask| ask.store_acl(POLICY, CREATE), else |ask| ask.without_id(POLICY);
-    GET "/v1/acl/policy/name/*" [ALL READ ACL] "acl:read" Small, exact, missing("Missing policy Name")
+    GET "/v1/acl/policy/name/*" [ALL READ ACL] "acl:read" Small, unlent, exact, missing("Missing policy Name")
         => |ask| ask.read_acl(POLICY, "", ask.name());
-    GET "/v1/acl/policy/:" [ALL READ ACL] "acl:read" Small, exact => |ask| ask.acl_by_id(POLICY);
-    PUT DELETE "/v1/acl/policy/:" [ALL ACL] "acl:write" Rules, exact => |ask| ask.change_acl(POLICY);
-    GET "/v1/acl/roles" [ALL READ ACL ACL_LIST] "acl:read" Small => |ask| ask.list_acls(ROLE);
-    PUT "/v1/acl/role" [ALL ACL] "acl:write" Rules
+    GET "/v1/acl/policy/:" [ALL READ ACL] "acl:read" Small, unlent, exact => |ask| ask.acl_by_id(POLICY);
+    PUT DELETE "/v1/acl/policy/:" [ALL ACL] "acl:write" Rules, unlent, exact => |ask| ask.change_acl(POLICY);
+    GET "/v1/acl/roles" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(ROLE);
+    PUT "/v1/acl/role" [ALL ACL] "acl:write" Rules, unlent
         => |ask| ask.store_acl(ROLE, CREATE), else |ask| ask.without_id(ROLE);
-    GET "/v1/acl/role/name/*" [ALL READ ACL] "acl:read" Small, exact, missing("Missing role Name")
+    GET "/v1/acl/role/name/*" [ALL READ ACL] "acl:read" Small, unlent, exact, missing("Missing role Name")
         => |ask| ask.read_acl(ROLE, "", ask.name());
-    GET "/v1/acl/role/:" [ALL READ ACL] "acl:read" Small, exact => |ask| ask.acl_by_id(ROLE);
-    PUT DELETE "/v1/acl/role/:" [ALL ACL] "acl:write" Rules, exact => |ask| ask.change_acl(ROLE);
-    GET "/v1/acl/auth-methods" [ALL READ ACL ACL_LIST] "acl:read" Small => |ask| ask.list_acls(METHOD);
-    PUT "/v1/acl/auth-method" [ALL ACL] "acl:write" Rules
+    GET "/v1/acl/role/:" [ALL READ ACL] "acl:read" Small, unlent, exact => |ask| ask.acl_by_id(ROLE);
+    PUT DELETE "/v1/acl/role/:" [ALL ACL] "acl:write" Rules, unlent, exact => |ask| ask.change_acl(ROLE);
+    GET "/v1/acl/auth-methods" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(METHOD);
+    PUT "/v1/acl/auth-method" [ALL ACL] "acl:write" Rules, unlent
         => |ask| ask.store_acl(METHOD, CREATE), else |ask| ask.without_id(METHOD);
-    GET "/v1/acl/auth-method/:" [ALL READ ACL] "acl:read" Small, exact => |ask| ask.acl_by_id(METHOD);
-    PUT DELETE "/v1/acl/auth-method/:" [ALL ACL] "acl:write" Rules, exact => |ask| ask.change_acl(METHOD);
-    GET "/v1/acl/binding-rules" [ALL READ ACL ACL_LIST] "acl:read" Small => |ask| ask.list_acls(BINDING_RULE);
-    PUT "/v1/acl/binding-rule" [ALL ACL] "acl:write" Rules
+    GET "/v1/acl/auth-method/:" [ALL READ ACL] "acl:read" Small, unlent, exact => |ask| ask.acl_by_id(METHOD);
+    PUT DELETE "/v1/acl/auth-method/:" [ALL ACL] "acl:write" Rules, unlent, exact => |ask| ask.change_acl(METHOD);
+    GET "/v1/acl/binding-rules" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(BINDING_RULE);
+    PUT "/v1/acl/binding-rule" [ALL ACL] "acl:write" Rules, unlent
         => |ask| ask.store_acl(BINDING_RULE, CREATE), else |ask| ask.without_id(BINDING_RULE);
-    GET "/v1/acl/binding-rule/:" [ALL READ ACL] "acl:read" Small, exact => |ask| ask.acl_by_id(BINDING_RULE);
-    PUT DELETE "/v1/acl/binding-rule/:" [ALL ACL] "acl:write" Rules, exact => |ask| ask.change_acl(BINDING_RULE);
+    GET "/v1/acl/binding-rule/:" [ALL READ ACL] "acl:read" Small, unlent, exact => |ask| ask.acl_by_id(BINDING_RULE);
+    PUT DELETE "/v1/acl/binding-rule/:" [ALL ACL] "acl:write" Rules, unlent, exact
+        => |ask| ask.change_acl(BINDING_RULE);
     ANY "/v1/acl/:/*" [ALL ACL] "none" Small, exact => |ask| ask.malformed_acl();
 
     GET HEAD "/livez" [] "none" Values, exact, at_nomad => |ask| ask.at_http_port(ask.request), else as_nomad;

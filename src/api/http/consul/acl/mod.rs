@@ -34,8 +34,7 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, &format!("the parameter {name} is not served")));
         }
         // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
-        let needs_acl = self.route.permission.starts_with("acl:");
-        if needs_acl && self.is_token_lent() { Err(refusal(403, NOT_LENT)) } else { Ok(()) }
+        if self.route.unlent && self.is_token_lent() { Err(refusal(403, NOT_LENT)) } else { Ok(()) }
     }
 
     /// Refuses a path that has no route, but may begin with a kind of object.

@@ -120,9 +120,9 @@ pub enum RaftFrame {
     },
     /// Confirms that the oldest unconfirmed fragment with `wants_ack` has arrived.
     FragmentAck,
-    /// The callers that wait for locks at the sender, which leads.
+    /// The callers that wait for locks at the leader.
     LockWaiters {
-        /// The sender's term.
+        /// The leader's term, or 0 if a follower passes its copy on.
         term: u64,
         /// The waiters of all locks, in the order of their arrival.
         waiters: Vec<LockWaiter>,

@@ -13,6 +13,12 @@ fn all_is_well_with_waiters_at_changing_leaders() {
 
 #[test]
 #[ignore = "needs an optimized build"]
+fn a_killed_leader_that_leads_again_gets_the_order_back() {
+    try_all(1_799_531_945_024..1_799_531_945_025, Options::with_lock_waiters, run_briefly, |_| {});
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn order_forgotten_by_a_new_leader_is_caught() {
     let with_mutant = |seed, mutant| Options { fault: Some(mutant), ..Options::with_lock_waiters(seed) };
     let worlds = Worlds { seeds: 0, of: Options::with_lock_waiters, with_mutant };

@@ -97,11 +97,15 @@ impl Server {
             self.lock_queue.advance_queues(context!(self, now), &[], true);
         }
         // The waiters that a draining leader hands back go on waiting at the next one.
-        if let Some(waiters) = self.lock_queue.order.take_list(now)
-            && self.leader.known.is_self
-            && !self.shutdown.is_draining()
-        {
-            self.peers.send_lock_waiters(context!(self, now), waiters);
+        let Some(waiters) = self.lock_queue.order.take_list(now).filter(|_| !self.shutdown.is_draining()) else {
+            return;
+        };
+        if self.leader.known.is_self {
+            let term = self.leader.known.term.0;
+            self.peers.send_lock_waiters(context!(self, now), term, waiters);
+        } else if !waiters.is_empty() {
+            // A leader that has restarted may lead again. Only a server without a list takes one of term 0.
+            self.peers.send_lock_waiters(context!(self, now), 0, waiters);
         }
     }
 

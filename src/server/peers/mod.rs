@@ -446,8 +446,8 @@ impl Peers {
     }
 
     /// Tells the other members the order of the callers that wait for locks.
-    pub(super) fn send_lock_waiters(&mut self, cx: &mut ServerContext<'_>, waiters: Vec<LockWaiter>) {
-        let frame = RaftFrame::LockWaiters { term: cx.leader.known.term.0, waiters };
+    pub(super) fn send_lock_waiters(&mut self, cx: &mut ServerContext<'_>, term: u64, waiters: Vec<LockWaiter>) {
+        let frame = RaftFrame::LockWaiters { term, waiters };
         for (_, peer) in self.machine.peer_table.peers() {
             let replica = peer.server.replica;
             if let Some(conn) = self.machine.links.to_replica(replica).filter(|_| self.is_member(replica)) {

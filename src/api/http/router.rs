@@ -36,7 +36,7 @@ pub(crate) struct Route {
     /// The route's own query parameters, then the lists that it shares with others. `!` marks one that it refuses.
     /// In a debug build, a handler that reads any other parameter panics.
     pub(crate) parameters: &'static [&'static [&'static str]],
-    /// What one of Consul's tokens needs, in the notation of `tests/rights.txt`. Empty on Nomad's port, where a route
+    /// The permission for Consul's tokens, in the notation of `tests/rights.txt`. Empty on Nomad's port, where a route
     /// needs the permission of the method that it calls.
     #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
     pub(crate) permission: &'static str,

@@ -14,7 +14,7 @@ pub struct Key {
     pub kind: Kind,
     /// Default that applies when the key is not set.
     pub default: WhenUnset,
-    /// What a reload does with a changed value.
+    /// The effect of a reload on a changed value.
     pub on_reload: OnReload,
     /// The halves that get the key in a process with a server and an agent.
     pub halves: Halves,
@@ -24,7 +24,7 @@ pub struct Key {
     pub meaning: &'static str,
 }
 
-/// What a reload does with a changed value.
+/// The effect of a reload on a changed value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnReload {
     /// The new value takes effect.

@@ -54,7 +54,7 @@ struct Process {
     needs_operator: bool,
 }
 
-/// What one event loop has reported.
+/// The last report of one event loop.
 #[derive(Debug, Default)]
 struct LoopState {
     /// Whether the loop has its listeners, and has not ended.

@@ -10,7 +10,7 @@ const ADDRESS_STEPS: usize = 128;
 pub(super) const TOO_COSTLY: &str =
     "the templates take too much memory or work; use fewer or simpler ones, or write the IP addresses instead";
 
-/// What the templates of a configuration may still use. Each method returns `None` if too little is left.
+/// The remaining budget of the templates of a configuration. Each method returns `None` if too little is left.
 pub(in crate::edge::consul) struct Budget {
     meter: Meter,
     patterns_bytes: usize,

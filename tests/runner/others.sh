@@ -115,5 +115,5 @@ guides() {
     script "$part_limit" tests/package/tour
     script "$part_limit" tests/package/recipes
     if has go; then script "$part_limit" tests/package/examples; else skip 'missing: Go: THE EXAMPLES WERE NOT RUN'; fi
-    for page in holdfast-{http.7,policy.5,filter.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
+    for page in holdfast-{http.7.md,access.7.md}; do script "$part_limit" tests/package/recipes "man/$page"; done
 }

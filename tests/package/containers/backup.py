@@ -1,4 +1,4 @@
-"""Types the backup and the restore of holdfast-from-consul(7), with a lost volume between them."""
+"""Types the backup and the restore of holdfast-containers(7), with a lost volume between them."""
 
 import re
 import tempfile
@@ -7,11 +7,11 @@ from pathlib import Path
 from image import HOST, SERVER, start
 from rig import IMAGE, api, cleaned_up, eventually, podman, run, same, step
 
-GUIDE = Path(__file__).parents[3] / "man/holdfast-from-consul.7.md"
+GUIDE = Path(__file__).parents[3] / "man/holdfast-containers.7.md"
 
 
 def back_up_and_restore() -> None:
-    section = GUIDE.read_text().split("### Back up a container\n")[1].split("\n#")[0]
+    section = GUIDE.read_text().split("## Back up a container\n")[1].split("\n#")[0]
     section = section.replace("docker compose exec -T consul", "podman exec --interactive one")
     save, restore = re.findall(r"^\$ (.*)", section.replace("\\\n", ""), re.MULTILINE)
     with tempfile.TemporaryDirectory() as folder:

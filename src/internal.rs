@@ -248,7 +248,7 @@ pub mod wire {
             pub use crate::wire::entry::guarded::Guarded;
         }
         pub mod history {
-            pub use crate::wire::entry::history::Versioned;
+            pub use crate::wire::entry::history::{KvVersioned, Versioned};
         }
         pub mod key {
             pub use crate::wire::entry::key::{RecoveryRecord, RootKey};

@@ -16,8 +16,8 @@ use super::enrolment::{self, admin};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, cost, event, kv, namespace, search,
-    service, session, stubs, var,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, cost, event, history, kv, namespace,
+    search, service, session, stubs, var,
 };
 use crate::api::export;
 use crate::api::operator::recovery_key;
@@ -379,8 +379,14 @@ methods! {
     JoinTokenRevoke Heavy => admin::revoke_join_token, Management new, COMMON;
     KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, Rule("keys:write") new,
         Audit::with(&[KeyOps]);
+    KvAt Heavy small(cost::never) of_consul => history::tree::past, Other("filtered") new, TREE;
     KvBatch Light of_consul => kv::write::apply_batch, Rule("keys:write") new, Audit::with(&[Objects("Writes", &["Verb",
         "Key"])]);
+    KvDeleted Heavy small(cost::never) of_consul => history::list_deleted, Other("filtered") new, COMMON;
+    KvHistory Heavy small(cost::never) of_consul => history::list, Rule("keys:read") new, COMMON;
+    KvHistoryErase Light of_consul => history::erase, Rule("keys:history, and destroy") new, COMMON;
+    KvHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) of_consul => history::tree::stat,
+        Other("filtered") new, COMMON;
     KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, Other("filtered") new,
         Audit::with(&[Name("Prefix")]).records(WithValues);
     KvRead Light small(cost::kv_read) of_consul => kv::read::read, Rule("keys:read") new, Audit::with(&[Name("Key")]);
@@ -396,6 +402,7 @@ methods! {
         Audit::with(&[KeyOps]);
     KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, Rule("keys:read") new,
         Audit::with(&[KeyOps]).records(Afterwards);
+    KvVersion Heavy small(cost::never) of_consul => history::read_key, Rule("keys:history") new, ALWAYS;
     LockBreak Light => var::lock::lock_break, Variables("variables:destroy") new, NAMESPACED;
     LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, Other("filtered") new,
         NAMESPACED;
@@ -438,12 +445,12 @@ methods! {
         NAMESPACED;
     SilentNodes Heavy lists(cost::settings_bytes) => node::silence::list, NodeRead new, COMMON;
     HoldfastTop Light regional => operator::top::clients, Rule("operator:read") new, COMMON;
-    VariableHistory Heavy small(cost::never) => var::history::list, Variables("variables:read") new, NAMESPACED;
-    VariableHistoryErase Light => var::history::erase, Variables("variables:history, and destroy") new, NAMESPACED;
-    VariableVersion Light => var::history::read, Variables("variables:history") new, NAMESPACED.records(Always);
-    VariablesAt Heavy small(cost::never) => var::history::tree::past, Other("filtered") new, TREE.in_namespace();
-    VariablesDeleted Heavy small(cost::never) => var::history::list_deleted, Other("filtered") new, NAMESPACED;
-    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => var::history::tree::stat,
+    VariableHistory Heavy small(cost::never) => history::list, Variables("variables:read") new, NAMESPACED;
+    VariableHistoryErase Light => history::erase, Variables("variables:history, and destroy") new, NAMESPACED;
+    VariableVersion Light => history::read_variable, Variables("variables:history") new, NAMESPACED.records(Always);
+    VariablesAt Heavy small(cost::never) => history::tree::past, Other("filtered") new, TREE.in_namespace();
+    VariablesDeleted Heavy small(cost::never) => history::list_deleted, Other("filtered") new, NAMESPACED;
+    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => history::tree::stat,
         Other("filtered") new, NAMESPACED;
     VariablesTxn Heavy batched => var::write::txn,
         Variables("variables:write") new, Audit::with(&[VarOps]).in_namespace();

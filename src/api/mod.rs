@@ -15,6 +15,7 @@ pub(crate) mod dns;
 pub(crate) mod enrolment;
 pub(crate) mod event;
 mod export;
+pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod kv;
 pub(crate) mod list;
@@ -237,7 +238,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
         Finish::SessionKept { id, ttl } => session::finish_keep_alive(*id, *ttl, index),
-        Finish::KvWrite => kv::write::finish(resolved, ctx),
+        Finish::KvWrite { .. } => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
         Finish::ServicePublish(reply) => {
@@ -381,8 +382,8 @@ pub struct Ctx {
     pub memory_bytes: usize,
     /// The part of it that data and connections took when they were last measured.
     pub taken_bytes: usize,
-    /// For Holdfast.VariablesHistoryStat: the room of the history of variables.
-    pub history_space: var::history::HistorySpace,
+    /// For the figures of a tree's history: the room of both histories.
+    pub history_space: history::HistorySpace,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
@@ -432,7 +433,7 @@ impl Ctx {
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,
             taken_bytes: 0,
-            history_space: var::history::HistorySpace::default(),
+            history_space: history::HistorySpace::default(),
             skipped_indexes: Arc::new([]),
         }
     }

@@ -311,7 +311,10 @@ pub enum Finish {
         ttl: i64,
     },
     /// Holdfast.KVApply, Holdfast.KVBatch and Holdfast.KVTxn.
-    KvWrite,
+    KvWrite {
+        /// The caller's name, for the history of keys. A stored result lacks it.
+        author: Arc<str>,
+    },
     /// Holdfast.KVSessionCreate: the session's ID.
     KvSessionCreated(Arc<str>),
     /// Holdfast.KVSessionRenew: the session's ID.

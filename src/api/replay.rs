@@ -156,7 +156,7 @@ fn encode(finish: &Finish, e: &mut Encoder) {
         }
         Finish::AutopilotSet => head(Kind::AutopilotSet, 0),
         Finish::SchedulerSet => head(Kind::SchedulerSet, 0),
-        Finish::KvWrite => head(Kind::KvWrite, 0),
+        Finish::KvWrite { .. } => head(Kind::KvWrite, 0),
         Finish::KvSessionCreated(id) => {
             head(Kind::KvSessionCreated, 1);
             e.str(id);
@@ -251,7 +251,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::KeyringDelete => Finish::KeyringDelete { key_id: Msg::decode(d)? },
         Kind::AutopilotSet => Finish::AutopilotSet,
         Kind::SchedulerSet => Finish::SchedulerSet,
-        Kind::KvWrite => Finish::KvWrite,
+        Kind::KvWrite => Finish::KvWrite { author: Default::default() },
         Kind::KvSessionCreated => Finish::KvSessionCreated(Msg::decode(d)?),
         Kind::Refused => Finish::Decided(ReplyResult::Error(Msg::decode(d)?)),
         Kind::Unchanged => Finish::Decided(ReplyResult::Body(Vec::new().into())),
@@ -331,8 +331,8 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
         Finish::ConsulAcl { .. } => method.is(methods::ConsulAclWrite),
         Finish::OneTimeToken(_) => method.is(methods::AclUpsertOneTimeToken),
         Finish::Exchanged(_) => method.is(methods::AclExchangeOneTimeToken),
-        Finish::KvWrite if answered.tag == CommandTag::KvBatch as u64 => method.is(methods::KvBatch),
-        Finish::KvWrite => method.is(methods::KvApply) || method.is(methods::KvTxn),
+        Finish::KvWrite { .. } if answered.tag == CommandTag::KvBatch as u64 => method.is(methods::KvBatch),
+        Finish::KvWrite { .. } => method.is(methods::KvApply) || method.is(methods::KvTxn),
         Finish::KvSessionCreated(_) => {
             method.is(methods::KvSessionCreate) || method.is(methods::KvSessionCreateChecked)
         }
@@ -366,7 +366,7 @@ fn may_see(
                     && ((is_key_trusted && state.stores_digests()) || is_by_node(node_id, run_again()))
             })
         }
-        Finish::KvWrite => super::kv::txn::may_replay(&answered.result, request, state, ctx),
+        Finish::KvWrite { .. } => super::kv::txn::may_replay(&answered.result, request, state, ctx),
         // The exchange has used up its only credential.
         Finish::Exchanged(accessor) => may_see_by_key(accessor),
         Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::auth;
 use crate::base::time::WallTime;
 use crate::config::Config;
+use crate::state::history::Store;
 
 /// The status of the local raft replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub struct ServerInfo {
     pub rpc_addr: String,
     /// Whether this server has its certificate from the cluster's own CA.
     pub is_enrolled: bool,
-    /// Whether the settings turn the history of variables on.
+    /// Whether the settings turn the history on. That of keys also needs `consul.history`.
     pub keeps_history: bool,
     /// Whether the log is in a database, so that the leader needs no majority of the servers.
     pub shares_log: bool,
@@ -49,6 +50,13 @@ pub struct ServerInfo {
     pub entropy: auth::secrets::Entropy,
     /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.
     pub config_json: Arc<str>,
+}
+
+impl ServerInfo {
+    /// Whether the settings turn the history of this store on.
+    pub(crate) fn keeps_history_of(&self, store: Store) -> bool {
+        self.keeps_history && (store == Store::Variables || self.consul_history)
+    }
 }
 
 impl Deref for ServerInfo {

@@ -165,7 +165,7 @@ table! {
         /// The largest size of a variable's names and values together.
         pub variables_max_bytes: usize = ("variables.max_size", Size(KIB, VARIABLE_BYTES_MAX as u64),
             Value("\"64KiB\""), Restart, Server, "VariablesMaxBytes");
-        /// The number of versions that are kept of each variable. 0 turns the history off, and erases it.
+        /// The number of versions that are kept of each variable and key. 0 turns the history off, and erases it.
         pub history_versions: u64 =
             ("variables.history_versions", Count(0, 100), Value("10"), Restart, Server, "VariablesHistoryVersions");
         /// How long a version is kept after it was replaced or deleted. `0s` turns the history off, and erases it.
@@ -182,6 +182,8 @@ table! {
         /// Whether Consul's routes deny or allow what no rule covers, also for callers without a token.
         pub(crate) default_policy: DefaultPolicy = ("consul.default_policy", Choice(&["deny", "allow"]),
             Value("\"deny\""), Restart, Both, "ConsulDefaultPolicy");
+        /// Whether earlier values of Consul's keys are kept, within the limits of `variables.history_*`. `false` erases them.
+        pub consul_history: bool = ("consul.history", Flag, ON, Restart, Server, "ConsulHistory");
         /// Whether the Consul port serves the web page at `/ui/`.
         pub(crate) consul_ui: bool = ("consul.ui", Flag, OFF, Restart, Agent, "ConsulUI");
         /// Whether `holdfastd agent` starts a new server although its data directory has the data of a Consul server.

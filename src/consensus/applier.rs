@@ -76,6 +76,7 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// common, and they decode to exactly what was encoded. Other commands may have empty fields that decode as nil, so
 /// applying the original would make this server's state diverge.
 fn is_kept(command: &Command, bytes: usize) -> bool {
+    let command = if let Command::KvVersioned(write) = command { &*write.command } else { command };
     matches!(
         command,
         Command::VarApply(_)

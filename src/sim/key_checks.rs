@@ -17,7 +17,8 @@ impl World {
         let state = cx.oracle.replay_to(cx.oracle.last());
         let keys = state.signing_keys();
         let position = |key_id: &str| keys.iter().position(|key| key.key_id == key_id);
-        let versions = state.histories_from("", "").flat_map(|row| &row.versions).filter_map(|one| one.stored_items());
+        let rows = crate::state::history::Store::ALL.into_iter().flat_map(|store| state.history(store).rows());
+        let versions = rows.flat_map(|row| &row.versions).filter_map(|one| one.stored_items());
         let items = state.vars_from("", "").filter_map(|var| var.encrypted.as_ref()).chain(versions);
         let used: BTreeSet<&str> = items.map(|items| &*items.key_id).collect();
         let removed = |index| match cx.oracle.entry(index)?.command {

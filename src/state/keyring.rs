@@ -160,7 +160,13 @@ impl State {
 
     /// Like [`State::key_uses`], but also counts the copies of secrets that are [`UNENCRYPTED`].
     fn rows_by_key(&self) -> impl Iterator<Item = (&str, u64)> {
-        let tables = [&self.vars.key_uses, self.history.key_uses(), &self.kv.key_uses, &self.secret_copies.key_uses];
+        let tables = [
+            &self.vars.key_uses,
+            self.history.key_uses(),
+            &self.kv.key_uses,
+            self.key_history.key_uses(),
+            &self.secret_copies.key_uses,
+        ];
         tables.into_iter().flat_map(|uses| uses.all())
     }
 

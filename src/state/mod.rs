@@ -15,6 +15,7 @@ pub(crate) mod events;
 pub(crate) mod first_index;
 pub(crate) mod fnv;
 mod guard;
+pub(crate) mod history;
 pub(crate) mod keyring;
 pub(crate) mod kv;
 pub(crate) mod liveness;
@@ -53,6 +54,7 @@ use self::absent_servers::AbsentServers;
 use self::acl::tokens::AclTables;
 use self::enrolment::Enrolments;
 use self::events::Events;
+use self::history::History;
 use self::keyring::{SigningKey, SigningKeys};
 use self::kv::Kv;
 use self::kv::batches::Batches;
@@ -75,7 +77,6 @@ use self::session::results::StoredResult;
 use self::session::{SequenceStatus, Sessions};
 use self::table::EntryPosition;
 use self::var::VarOutcome;
-use self::var::history::History;
 use self::var::table::Vars;
 use self::watch::{Touched, WatchKey};
 
@@ -91,6 +92,7 @@ pub struct State {
     retired_keys: RetiredKeys,
     vars: Vars,
     history: History,
+    key_history: History,
     acl: AclTables,
     namespaces: Namespaces,
     node_pools: NodePools,
@@ -217,7 +219,7 @@ impl State {
         self.index = self.index.max(index);
         // The leader never gives an entry an earlier time than the last one. If it did, the clock would not go back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
-        if matches!(entry.command, Command::KvBatch { .. }) {
+        if matches!(entry.command.inner(), Command::KvBatch { .. }) {
             self.take_batch_indexes(entry.command.write_count());
         }
         let at = EntryPosition {
@@ -393,9 +395,16 @@ impl State {
             Command::SessionKeepAlive { id } => self.sessions.keep_alive(at, *id),
             Command::SessionClose { id } => self.sessions.close(at, *id),
             Command::SessionsExpire { ids } => self.sessions.expire(at, ids),
-            Command::KvApply(op) => self.kv.apply_one(at, op),
-            Command::KvBatch { ops } => self.kv.apply_batch(at, ops),
-            Command::KvTxn { ops } => self.kv.apply_all(at, ops),
+            Command::KvApply(_)
+            | Command::KvBatch { .. }
+            | Command::KvTxn { .. }
+            | Command::KvTransact { .. }
+            | Command::KvDeleteTree { .. } => self.write_keys_unversioned(at, command),
+            Command::KvVersioned(write) => self.write_keys_versioned(at, &write.command, &write.terms),
+            Command::KvHistoryTrim { bytes_max } => self.trim_key_history(at, *bytes_max),
+            Command::KvHistoryExpire { bytes_max, expired } => self.key_history.expire(at, *bytes_max, *expired),
+            Command::KvHistoryErase { key, is_prefix } => self.erase_key_history(at, key, *is_prefix),
+            Command::KvHistoryReseal { items } => self.key_history.reencrypt(items),
             Command::KvSessionCreate(spec) => self.kv.create_session(at, spec),
             Command::KvSessionRenew { id } => self.kv.renew_session(at, id),
             Command::KvSessionDestroy { id } => self.kv.destroy_session(at, id),
@@ -409,8 +418,6 @@ impl State {
             Command::KvTombstonesStart => self.kv.start_tombstones(at.index),
             Command::KvSessionOpen { spec, node_id } => self.open_kv_session(at, spec, node_id.as_ref()),
             Command::KvSessionBind { spec, checks, is_tied } => self.bind_kv_session(at, spec, checks, *is_tied),
-            Command::KvTransact { ops } => self.kv.transact(at, ops),
-            Command::KvDeleteTree { op, permitted } => self.kv.apply_delete_tree(at, op, permitted),
 
             Command::ServicesUpdate(update) => self.update_services(at, update, None, None),
             Command::ServicesRegister { update, details } => self.update_services(at, update, Some(details), None),

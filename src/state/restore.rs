@@ -197,6 +197,7 @@ impl State {
             // The leader re-encrypts the rows under a key that is not listed.
             restored.signing_keys.retain(|key| !self.is_key_removed(&key.key_id));
         }
+        let saved_keys = State { kv: restored.kv.clone(), key_history: restored.key_history.clone(), ..State::new() };
         restored.reconcile(self, Restoring { at, is_ahead });
         if let Some(rebuild) = merged {
             let later = std::mem::replace(&mut restored.acl, self.acl.clone());
@@ -206,10 +207,7 @@ impl State {
         if !cluster.is_empty() && restored.has_policies() {
             restored.acl.migrate_policies(index);
         }
-        if keeps_history {
-            restored.continue_history(self, at);
-        }
-        restored.history.losses.note_restore(&self.history.losses, at, !keeps_history);
+        restored.follow_restore([&saved_keys, &*self], at, keeps_history);
         if !cluster.is_empty() {
             self.rebuilds.note(index, cluster, saved, brings_acls);
         }

@@ -112,6 +112,9 @@ pub(super) mod tag {
     pub(in crate::state) const REBUILDS: u64 = 38;
     pub(in crate::state) const CONSUL_URLS: u64 = 39;
     pub(in crate::state) const ACL_DELETIONS: u64 = 40;
+    pub(in crate::state) const KV_HISTORY: u64 = 41;
+    pub(in crate::state) const KV_HISTORY_LOSSES: u64 = 42;
+    pub(in crate::state) const KV_HISTORY_BACKLOG: u64 = 43;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

@@ -714,6 +714,33 @@ commands! {
     /// From this entry on, the state records which policies, roles, tokens, auth methods and binding rules are deleted,
     /// and a later snapshot of a lost cluster brings none of them back. Proposed by the leader before a rebuild.
     117 "RestoreRequestType" AclDeletionsRecord,
+    /// Like the write to keys that it carries, and records the changes in the history of keys.
+    119 "KVSRequestType" KvVersioned(body: history::KvVersioned),
+    /// Begins the history of keys, records a part of its backlog, and then makes room as [`Command::HistoryTrim`] does.
+    /// Proposed by the leader.
+    120 "KVSRequestType" KvHistoryTrim {
+        /// Versions go until the history of keys takes no more memory than this, in bytes.
+        bytes_max: u64,
+    },
+    /// Like [`Command::HistoryExpire`], for the history of keys.
+    121 "KVSRequestType" KvHistoryExpire {
+        /// As there.
+        bytes_max: u64,
+        /// As there.
+        expired: i64,
+    },
+    /// Removes all but the current versions of keys (Holdfast.KVHistoryErase).
+    122 "KVSRequestType" KvHistoryErase {
+        /// A key, or a prefix.
+        key: String,
+        /// Whether `key` is a prefix.
+        is_prefix: bool,
+    },
+    /// Like [`Command::HistoryReseal`], for the history of keys.
+    123 "KVSRequestType" KvHistoryReseal {
+        /// The re-encrypted values, each with its key as the path.
+        items: Vec<ReencryptedVar>,
+    },
 }
 
 impl Command {
@@ -723,15 +750,17 @@ impl Command {
             Command::WithSecrets(with) => with.command.inner(),
             Command::Guarded(guarded) => &guarded.command,
             Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &versioned.command,
+            Command::KvVersioned(versioned) => &versioned.command,
             _ => self,
         }
     }
 
-    /// Returns the write that a [`Command::Versioned`] carries, or else this command.
+    /// Returns the write that a command with versions carries, or else this command.
     #[cfg(feature = "server")]
     pub(crate) fn unversioned_mut(&mut self) -> &mut Command {
         match self {
             Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &mut versioned.command,
+            Command::KvVersioned(versioned) => &mut versioned.command,
             command => command,
         }
     }
@@ -739,7 +768,7 @@ impl Command {
     /// Returns the number of writes that the command stands for. Each takes one API index.
     #[cfg(feature = "server")]
     pub(crate) fn write_count(&self) -> usize {
-        if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
+        if let Command::KvBatch { ops } = self.inner() { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
     }
 
     /// Returns the changes of a command that writes Consul's ACLs.

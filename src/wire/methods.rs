@@ -177,7 +177,12 @@ methods! {
     own JoinTokenList = read("Holdfast.JoinTokenList"): GenericRequest => JoinTokenListResponse;
     own JoinTokenRevoke = write("Holdfast.JoinTokenRevoke"): RevokeRequest => GenericResponse;
     own KvApply = write("Holdfast.KVApply"): KvWriteRequest => KvWriteResponse;
+    own KvAt = read("Holdfast.KVAt"): PastRequest => PastResponse;
     own KvBatch = write("Holdfast.KVBatch"): MergedRequest => MergedResponse;
+    own KvDeleted = read("Holdfast.KVDeleted"): GenericRequest => DeletedListResponse;
+    own KvHistory = read("Holdfast.KVHistory"): HistoryRequest => HistoryResponse;
+    own KvHistoryErase = write("Holdfast.KVHistoryErase"): EraseRequest => GenericResponse;
+    own KvHistoryStat = read("Holdfast.KVHistoryStat"): GenericRequest => HistoryStatResponse;
     own KvList = read("Holdfast.KVList"): KvListRequest => KvReadResponse;
     own KvRead = read("Holdfast.KVRead"): KvReadRequest => KvReadResponse;
     own KvSessionCreate = write("Holdfast.KVSessionCreate"): KvSessionCreateRequest => KvSessionCreateResponse;
@@ -190,6 +195,7 @@ methods! {
     own KvSessionRenew = unstamped_write("Holdfast.KVSessionRenew"): KvSessionRequest => KvSessionsResponse;
     own KvTxn = write("Holdfast.KVTxn"): KvWriteRequest => KvWriteResponse;
     own KvTxnRead = read("Holdfast.KVTxnRead"): KvTxnReadRequest => KvTxnReadResponse;
+    own KvVersion = read("Holdfast.KVVersion"): VersionRequest => KvReadResponse;
     pub LockBreak = write("Holdfast.LockBreak"): LockBreakRequest => GenericResponse;
     pub LockList = read("Holdfast.LockList"): GenericRequest => LockListResponse;
     pub LockRead = read("Holdfast.LockRead"): LockReadRequest => LockReadResponse;

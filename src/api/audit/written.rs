@@ -58,6 +58,7 @@ impl WrittenObjects {
             Command::HistoryErase { namespace, path, is_prefix } => {
                 named([path]).within(namespace).by(if *is_prefix { "prefix" } else { "" })
             }
+            Command::KvHistoryErase { key, is_prefix } => named([key]).by(if *is_prefix { "prefix" } else { "" }),
             Command::AclUpsertTokens { tokens } => {
                 named(tokens.iter().map(|token| {
                     id_or_name(state.token(&token.accessor_id).is_some(), &token.accessor_id, &token.name)

@@ -1,6 +1,7 @@
 //! Holdfast.KVTxn, and Holdfast.KVTxnRead for a transaction that changes nothing and so needs no log entry.
 
 use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::history::author_of;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
@@ -62,7 +63,8 @@ pub(in crate::api) fn write(request: &Call<'_, KvTxn>, state: &State, ctx: &Ctx)
         ops.push(prepare(verb, requested, &permissions, state, ctx)?);
     }
     check_quota(&ops, state, ctx)?;
-    Ok(Outcome::Propose { command: Command::KvTransact { ops }, finish: Finish::KvWrite })
+    let author = author_of(request, &permissions.access);
+    Ok(Outcome::Propose { command: Command::KvTransact { ops }, finish: Finish::KvWrite { author } })
 }
 
 /// Holdfast.KVTxnRead. Like a list, `get-tree` omits the keys that the caller may not read.

@@ -44,7 +44,7 @@ pub(in crate::api) fn apply(request: &Call<'_, KvApply>, state: &State, ctx: &Ct
     } else {
         Command::KvApply(op)
     };
-    Ok(Outcome::Propose { command, finish: Finish::KvWrite })
+    Ok(Outcome::Propose { command, finish: Finish::KvWrite { author: permissions.access.name().into() } })
 }
 
 /// Holdfast.KVBatch. A write that fails a check refuses the whole batch.
@@ -73,7 +73,10 @@ pub(in crate::api) fn apply_batch(request: &Call<'_, KvBatch>, state: &State, ct
         growing.sort_by_key(|op| usage(op).bytes);
         check_quota(&growing, state, ctx)?;
     }
-    Ok(Outcome::Propose { command: Command::KvBatch { ops }, finish: Finish::KvWrite })
+    Ok(Outcome::Propose {
+        command: Command::KvBatch { ops },
+        finish: Finish::KvWrite { author: permissions.access.name().into() },
+    })
 }
 
 /// Returns the error text for a value, body or transaction that exceeds the limit of the process `name`. Terraform

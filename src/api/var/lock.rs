@@ -28,7 +28,7 @@ use crate::api::list::page;
 use crate::api::outcome::{Finish, Outcome, Redacted};
 
 /// Error texts for missing arguments.
-pub(super) const MISSING_PATH: &str = "missing path";
+pub(in crate::api) const MISSING_PATH: &str = "missing path";
 const MISSING_LOCK_ID: &str = "missing lock ID";
 
 pub(in crate::api) fn renew_lock(request: &Call<'_, VariablesRenewLock>, state: &State, ctx: &Ctx) -> HandlerResult {

@@ -2,7 +2,6 @@
 
 pub(super) mod check;
 pub(crate) mod encryption;
-pub(crate) mod history;
 pub(super) mod lock;
 pub(super) mod read;
 pub(crate) mod write;

@@ -239,7 +239,7 @@ pub(in crate::api) fn sort_key(var: &Var) -> (&str, &str) {
 
 /// Returns the key that a query's page token names, which is empty on the first page. A path has no dots, but a
 /// namespace may.
-pub(super) fn first_key(query: &QueryOptions) -> String {
+pub(in crate::api) fn first_key(query: &QueryOptions) -> String {
     let (namespace, path) = query.next_token.rsplit_once('.').unwrap_or((&query.next_token, ""));
     if query.next_token.is_empty() { String::new() } else { [namespace, "\0", path].concat() }
 }
@@ -330,6 +330,6 @@ pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError
 }
 
 /// Returns a reply with the body that `write` encodes.
-pub(super) fn reply(write: impl FnOnce(&mut Encoder)) -> Outcome {
+pub(in crate::api) fn reply(write: impl FnOnce(&mut Encoder)) -> Outcome {
     Outcome::Reply(Reply::of(ReplyResult::Body(shared(write))))
 }

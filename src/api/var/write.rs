@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::acl::rules::VarCapability;
+use crate::state::history::Store;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::{ApplyResult, State};
 use crate::wire::body::var::{TxnOp, Variable, VariableLock, VariablesApplyRequest};
@@ -24,6 +25,7 @@ use crate::api::answer::{Call, HandlerError, HandlerResult, coded, malformed, na
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::lock_id;
+use crate::api::history::author_of;
 use crate::api::outcome::{Finish, Outcome, Queue, Resolved, VarFinish};
 
 /// The longest wait for one's turn at a lock.
@@ -150,7 +152,7 @@ fn has_stored_items(var: &Variable, state: &State, ctx: &Ctx) -> bool {
 /// Refuses a namespace whose name is probably misspelt. Nomad lets variables be in one that was never created, so such
 /// a namespace counts once it is in use. Only the server can tell: a token that may write may be unable to list.
 fn check_namespace(name: &str, state: &State) -> Result<(), HandlerError> {
-    let has_history = || state.histories_from(name, "").next().is_some_and(|first| first.name().0 == name);
+    let has_history = || state.history(Store::Variables).rows_under(name, "", "").next().is_some();
     if state.namespace(name).is_some() || state.has_vars_in(name) || has_history() {
         return Ok(());
     }
@@ -333,6 +335,8 @@ pub(in crate::api) fn txn(request: &Call<'_, VariablesTxn>, state: &State, ctx: 
         finishes.push(finish);
     }
     ctx.server.quotas.check(&ops, state, &ctx.server)?;
+    // The entry has one author, that of its first write.
+    finishes[0].author = author_of(request, &access);
     Ok(Outcome::Propose {
         command: Command::VarApply(VarApply { ops }),
         finish: Finish::VarTxn(finishes.into_boxed_slice()),

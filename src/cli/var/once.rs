@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::api::var::history::tree::LAST_RUN_ITEM;
+use crate::api::history::tree::LAST_RUN_ITEM;
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::Failure;
 use crate::cli::connection::Connection;

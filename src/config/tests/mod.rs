@@ -107,6 +107,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         history_time: secs(720 * 3600),
         locks_min_ttl: secs(10),
         consul_namespace: "default".to_owned(),
+        consul_history: true,
         consul_max_value_bytes: 512 * 1024,
         events_buffer_bytes: 32 << 20,
         rpc_max_conns_per_client: 100,
@@ -220,6 +221,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         [consul]
         max_value_size = "513KiB"
         namespace = "db"
+        history = false
         [events]
         buffer = "1GiB"
         [limits]
@@ -305,6 +307,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         history_time: secs(3600),
         locks_min_ttl: secs(2),
         consul_namespace: "db".to_owned(),
+        consul_history: false,
         consul_max_value_bytes: 513 * 1024,
         events_buffer_bytes: 1 << 30,
         rpc_max_conns_per_client: 0,

@@ -3,8 +3,8 @@
 //! The history does not count as data. It takes a part of the data's memory, and gives that back when the data or a
 //! restore needs it, or the disks run short.
 
+use crate::api::history::HistorySpace;
 use crate::api::portions::Cap;
-use crate::api::var::history::HistorySpace;
 use crate::api::{ServerEntry, ServerStatus};
 use crate::server::tasks::restore::free_space::{LEAST_HISTORY_BYTES, OWN_COPIES, least_history, usable_bytes};
 use crate::wire::raft::DiskStatus;

@@ -124,7 +124,7 @@ pub(in crate::server) fn propose_prerequisites(
     if state.needs_fence_exemption(write) {
         writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);
     }
-    if matches!(finish, Finish::KvWrite) && !state.keeps_kv_tombstones() {
+    if matches!(finish, Finish::KvWrite { .. }) && !state.keeps_kv_tombstones() {
         writes.propose_own(Command::KvTombstonesStart, OwnProposal::Other);
     }
 }

@@ -1,15 +1,16 @@
-//! Applies the leader's settings for the history of variables to the writes that it proposes.
+//! Applies the leader's settings for the histories of variables and keys to the writes that it proposes.
 
+use crate::api::history::HistorySpace;
 use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::Finish;
 use crate::api::portions;
-use crate::api::var::history::HistorySpace;
 use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
-use crate::server::tasks::history::Retention;
+use crate::server::tasks::history::{Retention, Room};
 use crate::state::State;
-use crate::wire::entry::Command;
-use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
+use crate::state::history::Store;
+use crate::wire::entry::history::{HistoryLimits, KvVersioned, VersionTerms, Versioned};
+use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
     pub(super) fn history_space(&self, state: &State) -> HistorySpace {
@@ -26,7 +27,8 @@ impl Server {
         free_space
     }
 
-    fn history_bytes_max(&self, state: &State) -> u64 {
+    /// Returns the room of both histories together.
+    fn history_room(&self, state: &State) -> u64 {
         let free_space = self.history_space(state);
         match free_space.beside(self.budget.state.data_bytes as u64) {
             bytes if state.history_bytes() < bytes / 2 => bytes,
@@ -35,25 +37,53 @@ impl Server {
         }
     }
 
-    /// Returns the limits for the task that removes versions, if this server may remove any.
-    pub(super) fn retention(&self, state: &State) -> Option<Retention> {
-        (self.ctx.is_leader && state.version_count() > 0 && self.space.takes_deletions()).then(|| Retention {
-            time: self.settings.history_time,
-            bytes_max: self.history_bytes_max(state),
-            is_fair: self.ctx.server.keeps_history,
-        })
+    fn history_bytes_max(&self, state: &State, store: Store) -> u64 {
+        if self.ctx.server.keeps_history_of(store) {
+            state.history(store).share_of(self.history_room(state))
+        } else {
+            0
+        }
     }
 
-    /// Wraps a write to variables so that it makes versions, unless the history is off.
-    pub(super) fn with_history(&self, state: &State, command: Command, finish: &Finish) -> Command {
-        let write = match finish {
-            Finish::VarApply(write) => Some(&**write),
-            Finish::VarTxn(writes) => writes.first(),
-            _ => None,
+    /// Whether every member knows the commands of the history of keys.
+    pub(super) fn supports_key_history(&self, state: &State) -> bool {
+        state.history(Store::Keys).records_losses()
+            || self.peers.check_all_support(state, CommandTag::KvHistoryReseal as u64).is_ok()
+    }
+
+    /// Returns the limits for the task that removes versions, if this server may remove any.
+    pub(super) fn retention(&self, state: &State) -> Option<Retention> {
+        let room = |store| {
+            let (history, is_fair) = (state.history(store), self.ctx.server.keeps_history_of(store));
+            // A history that began with its first write could not tell that nothing was lost just before that write.
+            let must_begin = store == Store::Keys
+                && is_fair
+                && !history.records_losses()
+                && history.live_index().0 > 0
+                && self.supports_key_history(state);
+            let has_work = must_begin || history.bytes() > 0;
+            has_work.then(|| Room { bytes_max: self.history_bytes_max(state, store), is_fair, must_begin })
         };
-        let Some(write) = write.filter(|_| self.ctx.server.keeps_history) else { return command };
-        let limits = HistoryLimits { versions: self.settings.history_versions, bytes: self.history_bytes_max(state) };
-        let terms = VersionTerms { author: write.author.clone(), limits };
-        Command::VersionedFairly(Versioned { command: Box::new(command), terms })
+        (self.ctx.is_leader && self.space.takes_deletions())
+            .then(|| Retention { time: self.settings.history_time, rooms: Store::ALL.map(room) })
+    }
+
+    /// Wraps a write to variables or keys so that it makes versions, unless their history is off.
+    pub(super) fn with_history(&self, state: &State, command: Command, finish: &Finish) -> Command {
+        let (store, author) = match finish {
+            Finish::VarApply(write) => (Store::Variables, &write.author),
+            Finish::VarTxn(writes) if let Some(write) = writes.first() => (Store::Variables, &write.author),
+            Finish::KvWrite { author } if self.supports_key_history(state) => (Store::Keys, author),
+            _ => return command,
+        };
+        if !self.ctx.server.keeps_history_of(store) {
+            return command;
+        }
+        let (versions, bytes) = (self.settings.history_versions, self.history_bytes_max(state, store));
+        let terms = VersionTerms { author: author.clone(), limits: HistoryLimits { versions, bytes } };
+        match store {
+            Store::Variables => Command::VersionedFairly(Versioned { command: Box::new(command), terms }),
+            Store::Keys => Command::KvVersioned(KvVersioned { command: Box::new(command), terms }),
+        }
     }
 }

@@ -19,6 +19,7 @@ use crate::server::io::{Output, Work};
 use crate::server::tasks::restore::backup::{self, RestoreBackup};
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
+use crate::state::history::Store;
 use crate::wire::class::Class;
 use crate::wire::entry::{Command, CommandTag};
 use crate::wire::methods::{self, RpcMethod};
@@ -36,13 +37,13 @@ impl Server {
                 self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64);
             fits.map_err(|why| match state.history_bytes() >> 20 {
                 0 | 1 => why,
-                mib => format!("{why}; \"holdfast var history --erase\" frees up to {mib} MiB with the next snapshot"),
+                mib => format!("{why}; \"holdfast var history --erase\" and its twin for kv free up to {mib} MiB with the next snapshot"),
             })?;
             Ok(unpacked)
         });
         // The restore can record that it replaces the history only where losses are recorded.
         let has_history = result.as_ref().is_ok_and(|it| it.newest_command >= CommandTag::HistoryReseal as u64);
-        if has_history && !state.records_losses() {
+        if has_history && !state.history(Store::Variables).records_losses() {
             self.writes.propose_own(Command::HistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
         }
         let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());

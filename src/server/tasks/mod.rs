@@ -32,6 +32,7 @@ use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
+use crate::state::history::Store;
 use crate::state::kv::KvSession;
 use crate::state::watch::WatchKey;
 use crate::wire::entry::Command;
@@ -70,7 +71,7 @@ pub(super) struct TaskContext<'a> {
     pub(super) watches_agents: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
-    /// The limits of the history of variables, if there are versions and this server may remove them.
+    /// The limits of the histories, if this server may remove versions.
     pub(super) retention: Option<Retention>,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
@@ -148,7 +149,7 @@ pub(super) enum WritePurpose {
     /// Expires tokens.
     TokensExpired,
     /// Removes old versions of variables.
-    HistoryExpired,
+    HistoryExpired(Store),
     /// Expires these sessions.
     SessionsExpired(Vec<u64>),
     /// Closes a session whose owner is gone.
@@ -176,7 +177,7 @@ pub(super) struct LeaderTasks {
     pub(super) expiry: LockExpiry,
     pub(super) serf_health: SerfHealthWatch,
     tokens: TokenExpiry,
-    history: HistoryExpiry,
+    histories: [HistoryExpiry; 2],
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     purge: NodePurge,
@@ -202,7 +203,7 @@ impl LeaderTasks {
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
-            history: HistoryExpiry::default(),
+            histories: Store::ALL.map(HistoryExpiry::new),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
             purge: NodePurge::new(purge_after),
@@ -221,7 +222,7 @@ impl LeaderTasks {
         let actions = &mut self.actions;
         self.purge.check(at, at.state.has_mass_silence(), actions);
         self.departures.check(at, actions);
-        self.history.check(at, actions);
+        self.histories.iter_mut().for_each(|history| history.check(at, actions));
         self.recovery_key.check(at, actions);
         match input {
             Input::Begins | Input::Applied => {
@@ -267,7 +268,7 @@ impl LeaderTasks {
                 WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
                 WritePurpose::SerfHealth => self.serf_health.on_settled(at, &self.liveness, resolution, actions),
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
-                WritePurpose::HistoryExpired => self.history.on_settled(at, actions),
+                WritePurpose::HistoryExpired(store) => self.histories[store as usize].on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
@@ -312,7 +313,7 @@ impl LeaderTasks {
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
             ("sessions of nodes", self.serf_health.next()),
-            ("versions of variables", self.history.next()),
+            ("versions", self.histories.iter().filter_map(HistoryExpiry::next).min()),
             ("variables under a new key", self.reencryption.next()),
             ("the recovery key", self.recovery_key.next()),
             ("backups", self.backups.next()),

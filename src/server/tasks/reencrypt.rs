@@ -17,6 +17,7 @@ use crate::base::id::Index;
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::State;
+use crate::state::history::Store;
 use crate::state::secret::copies::UNENCRYPTED;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::ReencryptedKey;
@@ -72,8 +73,10 @@ enum Step {
 pub struct ReencryptedBatch {
     /// The re-encrypted variables, for [`Command::VarReseal`].
     pub items: Vec<ReencryptedVar>,
-    /// The re-encrypted versions of variables, for [`Command::HistoryReseal`]. They come last.
+    /// The re-encrypted versions of variables, for [`Command::HistoryReseal`]. They follow the current values.
     pub versions: Vec<ReencryptedVar>,
+    /// The re-encrypted versions of keys, for [`Command::KvHistoryReseal`]. They come last.
+    pub key_versions: Vec<ReencryptedVar>,
     /// The re-encrypted values of Consul's keys, for [`Command::KvReseal`]. Empty if there are `items`.
     pub keys: Vec<ReencryptedKey>,
     /// The re-encrypted copies of secrets, for [`Command::SecretsReseal`]. If there are any, the batch has nothing else.
@@ -91,6 +94,7 @@ impl ReencryptedBatch {
             && self.keys.is_empty()
             && self.secrets.is_empty()
             && self.versions.is_empty()
+            && self.key_versions.is_empty()
             && self.damaged == 0
     }
 }
@@ -121,11 +125,15 @@ pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> Ree
     if batch.items.is_empty() {
         kv::reencrypt(most, &key_ids, state, cipher, &mut batch);
     }
+    let versions = |store| {
+        let versions = state.history(store).versions_under_keys(&key_ids).take(most);
+        versions.filter_map(|(row, version)| Some((row.name(), version.number, version.stored_items()?)))
+    };
     if batch.items.is_empty() && batch.keys.is_empty() {
-        let versions = state.versions_under_keys(&key_ids).take(most);
-        let versions =
-            versions.filter_map(|(row, version)| Some((row.name(), version.number, version.stored_items()?)));
-        batch.versions = reencrypt_items(versions, cipher, ctx.seed, &mut batch);
+        batch.versions = reencrypt_items(versions(Store::Variables), cipher, ctx.seed, &mut batch);
+        if batch.versions.is_empty() {
+            batch.key_versions = reencrypt_items(versions(Store::Keys), cipher, ctx.seed, &mut batch);
+        }
     }
     batch
 }
@@ -244,12 +252,13 @@ impl Reencryption {
         }
         let before = self.damaged;
         self.damaged = before.max(batch.damaged).min(DAMAGED_MAX);
-        let ReencryptedBatch { items, versions, keys, secrets, damaged, why } = batch;
+        let ReencryptedBatch { items, versions, key_versions, keys, secrets, damaged, why } = batch;
         let commands = [
             (!secrets.is_empty()).then_some(Command::SecretsReseal { copies: secrets }),
             (!items.is_empty()).then_some(Command::VarReseal { items }),
             (!keys.is_empty()).then_some(Command::KvReseal { items: keys }),
             (!versions.is_empty()).then_some(Command::HistoryReseal { items: versions }),
+            (!key_versions.is_empty()).then_some(Command::KvHistoryReseal { items: key_versions }),
         ];
         if let Some(command) = commands.into_iter().flatten().next() {
             self.step = Step::Proposing;

@@ -12,7 +12,7 @@ use crate::base::id::{Index, Term};
 use crate::sim::clients::variables::{PATHS, encrypted_nonce};
 use crate::sim::oracle::{Oracle, Step};
 use crate::state::State;
-use crate::state::var::history::{Content, Past};
+use crate::state::history::{Content, Past, Store};
 use crate::wire::entry::Command;
 use crate::wire::entry::history::Versioned;
 use crate::wire::entry::restore::Scope;
@@ -57,11 +57,12 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
                 if let Some(entry) = &mut entry
                     && let Some(write) = versioned(&mut entry.command)
                 {
-                    let bytes = std::mem::replace(&mut write.terms.limits.bytes, u64::MAX).max(before.history_bytes());
+                    let bytes = std::mem::replace(&mut write.terms.limits.bytes, u64::MAX)
+                        .max(before.history(Store::Variables).bytes());
                     let mut roomy = before.clone();
                     roomy.apply(Index(index), Term(0), entry);
                     let deletes = |op: &VarOp| matches!(op.kind, VarOpKind::Delete | VarOpKind::DeleteCas);
-                    if roomy.history_bytes() > bytes && !apply.ops.iter().all(deletes) {
+                    if roomy.history(Store::Variables).bytes() > bytes && !apply.ops.iter().all(deletes) {
                         trim = Some((bytes - bytes / 16, roomy));
                     }
                 }
@@ -75,7 +76,9 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
             (_, Command::HistoryTrim { bytes_max }) => trim = Some((*bytes_max, before.clone())),
             // Other entries change no version, except for its encryption.
             (_, Command::HistoryReseal { .. } | Command::VarReseal { .. }) => {}
-            _ if before.history_index() == after.history_index() && before.vars_index() == after.vars_index() => {
+            _ if before.history(Store::Variables).index() == after.history(Store::Variables).index()
+                && before.vars_index() == after.vars_index() =>
+            {
                 before = after;
                 continue;
             }
@@ -87,13 +90,13 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
         model.retain(|_, versions| !versions.is_empty());
         let found = kept_in(&after);
         // After an expiry, versions may be missing only if the room would not hold them all.
-        let is_crowded = room.as_ref().is_some_and(|(room, roomy)| roomy.history_bytes() > *room);
+        let is_crowded = room.as_ref().is_some_and(|(room, roomy)| roomy.history(Store::Variables).bytes() > *room);
         let is_end =
             |(path, versions): (&String, &Vec<Kept>)| model.get(path).is_some_and(|all| all.ends_with(versions));
         if !(found == model || (is_crowded && found.iter().all(is_end))) {
             return violations.push(format!("the history at {} is {found:?}, and must be {model:?}", step.index));
         }
-        if let Some((room, _)) = room.filter(|(room, _)| after.history_bytes() > *room) {
+        if let Some((room, _)) = room.filter(|(room, _)| after.history(Store::Variables).bytes() > *room) {
             return violations.push(format!("the history at {} exceeds its room of {room} bytes", step.index));
         }
         earlier.push_front(before);
@@ -119,15 +122,16 @@ fn versioned(command: &mut Command) -> Option<&mut Versioned> {
 fn misremembered(now: &State, then: &State) -> Option<String> {
     let index = then.api_index().0;
     let namespace = &now.vars_from("", "").chain(then.vars_from("", "")).next()?.namespace;
-    let mut known = PATHS.into_iter().filter(|path| now.history_known_from(namespace, path).index <= index);
+    let mut known =
+        PATHS.into_iter().filter(|path| now.history(Store::Variables).known_from(namespace, path).index <= index);
     let wrong = known.find(|path| {
-        let claimed = match now.var_at(namespace, path, index) {
+        let claimed = match now.history(Store::Variables).at(namespace, path, index) {
             Past::Lost => return false,
             // Only the record of its author shows that a variable which a lock had created got items.
             Past::AsNow if then.var(namespace, path).is_some_and(|var| var.encrypted.is_none()) => return false,
             Past::AsNow => items_of(now, path),
             Past::Absent => None,
-            Past::Items(items) => Some(items),
+            Past::Value(value) => value.encrypted,
         };
         encrypted_nonce(path, claimed) != encrypted_nonce(path, items_of(then, path))
     })?;
@@ -138,7 +142,9 @@ fn misremembered(now: &State, then: &State) -> Option<String> {
 fn evict(model: &mut Model, state: &State, bytes_max: usize) {
     // The memory of each version, its date, and its content.
     let mut rows: BTreeMap<&str, Vec<(usize, i64, &Content)>> = BTreeMap::new();
-    for (row, version) in state.histories_from("", "").flat_map(|row| row.versions.iter().map(move |it| (row, it))) {
+    for (row, version) in
+        state.history(Store::Variables).rows().flat_map(|row| row.versions.iter().map(move |it| (row, it)))
+    {
         let (namespace, path) = row.name();
         let items = version.stored_items().map_or(0, |items| items.bytes.0.len());
         let bytes = VERSION_BYTES + namespace.len() + 1 + path.len() + version.author.len() + items;
@@ -199,7 +205,7 @@ fn expire(versions: &mut Vec<Kept>, expired: i64, has_items: bool) {
 }
 
 fn kept_in(state: &State) -> Model {
-    let rows = state.histories_from("", "").map(|row| {
+    let rows = state.history(Store::Variables).rows().map(|row| {
         let (namespace, path) = row.name();
         let versions = row.versions.iter().map(|version| {
             let current = state.var(namespace, path).and_then(|var| var.encrypted.as_ref());

@@ -92,6 +92,14 @@ impl KvRow {
     }
 }
 
+/// The effect of an operation on one key.
+#[derive(Clone, Debug)]
+pub(super) struct KvChange {
+    pub(super) index: Index,
+    pub(super) old: Option<Arc<KvRow>>,
+    pub(super) new: Option<Arc<KvRow>>,
+}
+
 /// The keys, the sessions and the lock delays.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kv {
@@ -122,6 +130,8 @@ pub(super) struct Kv {
     /// For each history, the index of the newest session that this cluster has had. A restore tells by it whether a
     /// saved session has ended here or is unknown.
     known: OrdMap<Arc<str>, u64>,
+    /// The changes of the write that is being applied, if they are wanted. `None` between entries.
+    changes: Option<Vec<KvChange>>,
 }
 
 impl Kv {
@@ -130,15 +140,17 @@ impl Kv {
         self.keys.rows_from(prefix.max(from)).take_while(move |row| row.key.starts_with(prefix))
     }
 
-    /// Adds or replaces a key, and updates all that derives from the rows.
-    fn store(&mut self, index: Index, old: Option<&KvRow>, mut row: KvRow) {
+    /// Adds or replaces a key, and updates all that derives from the rows. Returns the new row.
+    fn store(&mut self, index: Index, old: Option<&KvRow>, mut row: KvRow) -> Arc<KvRow> {
         if let Some(old) = old {
             self.usage -= old.usage();
         }
         self.usage += row.usage();
         row.encrypted = self.key_uses.replace(old.and_then(|old| old.encrypted.as_ref()), row.encrypted.as_ref());
         self.change_holder(&row.key, old.and_then(|old| old.session.as_ref()), row.session.as_ref());
-        self.keys.put(index, Arc::clone(&row.key), Arc::new(row));
+        let row = Arc::new(row);
+        self.keys.put(index, Arc::clone(&row.key), Arc::clone(&row));
+        row
     }
 
     /// Removes a key. Returns its row, if it existed.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use crate::state::table::EntryPosition;
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult};
+use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb, ReencryptedKey};
 
-use super::{Kv, KvRow, record_change};
+use super::{Kv, KvChange, KvRow, record_change};
 
 /// Maximum number of keys that one session holds. It bounds the work at a session's end.
 pub(super) const MAX_HELD_KEYS: usize = 1_024;
@@ -50,8 +51,37 @@ pub(super) fn check(op: &KvOp, row: Option<&KvRow>) -> Result<(), Failure> {
 }
 
 impl Kv {
+    /// Applies a command that writes keys.
+    pub(in crate::state) fn apply_write(&mut self, at: EntryPosition, command: &Command) -> Applied {
+        match command {
+            Command::KvApply(op) => self.apply_one(at, op),
+            Command::KvBatch { ops } => self.apply_batch(at, ops),
+            Command::KvTxn { ops } => self.apply_all(at, ops),
+            Command::KvTransact { ops } => self.transact(at, ops),
+            Command::KvDeleteTree { op, permitted } => self.apply_delete_tree(at, op, permitted),
+            _ => Applied::default(),
+        }
+    }
+
+    /// Like [`Kv::apply_write`]. Also returns the changes, in their order.
+    pub(in crate::state) fn apply_write_with_changes(
+        &mut self,
+        at: EntryPosition,
+        command: &Command,
+    ) -> (Applied, Vec<KvChange>) {
+        self.changes = Some(Vec::with_capacity(command.write_count()));
+        let applied = self.apply_write(at, command);
+        (applied, self.changes.take().unwrap_or_default())
+    }
+
+    fn note(&mut self, at: EntryPosition, old: Option<Arc<KvRow>>, new: Option<Arc<KvRow>>) {
+        if let Some(changes) = &mut self.changes {
+            changes.push(KvChange { index: at.index, old, new });
+        }
+    }
+
     /// Applies `KvApply`.
-    pub(in crate::state) fn apply_one(&mut self, at: EntryPosition, op: &KvOp) -> Applied {
+    fn apply_one(&mut self, at: EntryPosition, op: &KvOp) -> Applied {
         let mut applied = Applied::default();
         applied.result = match self.operate(at, op, &mut applied) {
             Ok(()) => ApplyResult::Done,
@@ -62,12 +92,7 @@ impl Kv {
     }
 
     /// Applies `KvDeleteTree`.
-    pub(in crate::state) fn apply_delete_tree(
-        &mut self,
-        at: EntryPosition,
-        op: &KvOp,
-        permitted: &[String],
-    ) -> Applied {
+    fn apply_delete_tree(&mut self, at: EntryPosition, op: &KvOp, permitted: &[String]) -> Applied {
         let mut applied = Applied::default();
         if let Err(failure) = self.delete_tree(at, op, permitted, &mut applied) {
             applied.result = ApplyResult::Refused(failure.into_text());
@@ -93,6 +118,7 @@ impl Kv {
             KvVerb::Delete | KvVerb::DeleteCas => {
                 if self.remove(at.index, &op.key).is_some() {
                     record_change(&op.key, applied);
+                    self.note(at, old, None);
                 }
                 return Ok(());
             }
@@ -104,7 +130,9 @@ impl Kv {
             | KvVerb::GetTree
             | KvVerb::GetOrEmpty => return check(op, old.as_deref()),
         };
-        self.write(at, op, old.as_deref(), holder, applied);
+        if let Some(new) = self.write(at, op, old.as_deref(), holder, applied) {
+            self.note(at, old, Some(new));
+        }
         Ok(())
     }
 
@@ -126,7 +154,7 @@ impl Kv {
         Ok(Arc::clone(id))
     }
 
-    /// Stores the value and the flags of `op` with this holder, unless the key is like that already.
+    /// Stores the value and the flags of `op` with this holder, unless the key is like that already. Returns the new row.
     fn write(
         &mut self,
         at: EntryPosition,
@@ -134,10 +162,10 @@ impl Kv {
         old: Option<&KvRow>,
         session: Option<Arc<str>>,
         applied: &mut Applied,
-    ) {
+    ) -> Option<Arc<KvRow>> {
         let has_value = |old: &KvRow| old.encrypted == op.encrypted || old.modify_index == op.same_at;
         if old.is_some_and(|old| old.flags == op.flags && old.session == session && has_value(old)) {
-            return;
+            return None;
         }
         let is_new_holder = session.is_some() && old.is_none_or(|old| old.session != session);
         let key = old.map_or(&op.key, |old| &old.key);
@@ -150,8 +178,8 @@ impl Kv {
             create_index: old.map_or(at.index.0, |old| old.create_index),
             modify_index: at.index.0,
         };
-        self.store(at.index, old, row);
         record_change(key, applied);
+        Some(self.store(at.index, old, row))
     }
 
     fn delete_tree(
@@ -180,6 +208,7 @@ impl Kv {
         } else {
             rows.iter().for_each(|row| record_change(&row.key, applied));
         }
+        rows.into_iter().for_each(|row| self.note(at, Some(row), None));
         Ok(())
     }
 

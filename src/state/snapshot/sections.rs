@@ -18,8 +18,8 @@ use crate::state::recovery;
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
 use crate::state::{
-    State, enrolment, keyring, kv, liveness, namespaces, offsets, operator, restore, retired_keys, secret, servers,
-    service, session, var,
+    State, enrolment, history, keyring, kv, liveness, namespaces, offsets, operator, restore, retired_keys, secret,
+    servers, service, session, var,
 };
 
 /// Maximum number of sections that a snapshot's header may list.
@@ -72,15 +72,18 @@ sections! {
     enrolment::details::SECTION,
     kv::batches::SECTION => batches,
     acl::consul_tables::rows::SECTION,
-    var::history::rows::SECTION => history,
+    history::rows::OF_VARIABLES => history,
     recovery::SECTION => recovery,
     absent_servers::SECTION => absent_servers,
     acl::consul_tables::auth::SECTION,
-    var::history::losses::SECTION,
+    history::losses::OF_VARIABLES,
     acl::migration::SECTION,
     restore::rebuilds::SECTION => rebuilds,
     acl::consul_tables::urls::SECTION,
     acl::deletions::SECTION,
+    history::rows::OF_KEYS => key_history,
+    history::losses::OF_KEYS,
+    history::backlog::SECTION,
 }
 
 // Checks the list at compile time.

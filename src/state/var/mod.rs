@@ -9,7 +9,6 @@
 mod changes;
 pub(super) mod fences;
 pub(super) mod floor;
-pub(crate) mod history;
 pub(super) mod locks;
 mod restore;
 pub(super) mod rows;

@@ -113,7 +113,7 @@ fn write_key(key: &mut String, namespace: &str, path: &str) {
 }
 
 /// Calls `work` with the key of a row, built in a reused buffer.
-pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -> T) -> T {
+pub(in crate::state) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -> T) -> T {
     let mut key = KEY.take();
     key.clear();
     write_key(&mut key, namespace, path);

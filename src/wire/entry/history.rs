@@ -1,4 +1,4 @@
-//! Log representation of a write to variables that is kept in their history.
+//! Log representation of a write to variables or keys that is kept in their history.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ wire_structs! {
     /// The leader's limits of the history. Entries carry them, so that every server keeps the same versions.
     #[derive(Copy, Eq)]
     pub struct HistoryLimits {
-        /// Maximum number of versions of one variable.
+        /// Maximum number of versions of one variable or key.
         versions: u64 = "v",
-        /// Maximum memory of all versions, in bytes.
+        /// Maximum memory of all versions of the write's store, in bytes.
         bytes: u64 = "b",
     }
     /// The writer of new versions, and the limits that apply to them.
@@ -58,5 +58,35 @@ impl Msg for Versioned {
         let is_write = |tag| tag == CommandTag::VarApply as u64;
         let (terms, command) = Command::decode_wrapped(d, is_write, "only writes to variables have versions")?;
         Ok(Versioned { command, terms })
+    }
+}
+
+/// A write to Consul's keys that makes versions.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KvVersioned {
+    /// One operation, a batch, a transaction or the deletion of a prefix.
+    pub command: Box<Command>,
+    /// The writer and the limits.
+    pub terms: VersionTerms,
+}
+
+impl Default for KvVersioned {
+    fn default() -> KvVersioned {
+        KvVersioned { command: Box::new(Command::KvBatch { ops: Vec::new() }), terms: VersionTerms::default() }
+    }
+}
+
+/// Encoded like [`Versioned`].
+impl Msg for KvVersioned {
+    fn encode(&self, e: &mut Encoder) {
+        self.command.encode_wrapped(&self.terms, e);
+    }
+
+    fn decode(d: &mut Decoder<'_>) -> Result<KvVersioned> {
+        const WRITES: [CommandTag; 4] =
+            [CommandTag::KvApply, CommandTag::KvBatch, CommandTag::KvTransact, CommandTag::KvDeleteTree];
+        let is_write = |tag| WRITES.iter().any(|it| *it as u64 == tag);
+        let (terms, command) = Command::decode_wrapped(d, is_write, "only writes to keys have versions of keys")?;
+        Ok(KvVersioned { command, terms })
     }
 }

@@ -133,7 +133,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
     GET "/v1/scaling/policies" [READ "job" "type"] => jobs::scaling_policies, else not_served;
 
     DELETE "/v1/holdfast/fences" [WRITE] => vars::fences;
-    GET "/v1/holdfast/history" [READ "newest"] => vars::deleted;
+    GET "/v1/holdfast/history" [READ "newest"] => |ask| vars::deleted(ask, methods::VariablesDeleted);
     DELETE "/v1/holdfast/history" [WRITE "recursive" "!prefix"] => vars::erase_history;
     GET "/v1/holdfast/history/*" [READ "version" "brief"], missing(NO_PATH) => vars::history;
     DELETE "/v1/holdfast/history/*" [WRITE "recursive" "!version"], missing(NO_PATH) => vars::erase_history;
@@ -161,6 +161,10 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
     GET "/v1/holdfast/sessions" [READ] => |ask| ask.get(methods::SessionList, Rendering::List("Sessions"));
     DELETE "/v1/holdfast/sessions/:" [WRITE] => sessions::close_any;
     GET "/v1/holdfast/consul/keys" [READ "separator"] => consul::keys;
+    DELETE "/v1/holdfast/consul/keys" [WRITE "prefix"] => consul::delete_keys;
+    GET "/v1/holdfast/consul/deleted" [READ "newest"] => |ask| vars::deleted(ask, methods::KvDeleted);
+    GET "/v1/holdfast/consul/history" [READ "key" "version" "brief"] => consul::history;
+    DELETE "/v1/holdfast/consul/history" [WRITE "key" "recursive" "!version"] => consul::erase_history;
     GET "/v1/holdfast/consul/key" [READ "key"] => consul::read_key;
     PUT POST DELETE "/v1/holdfast/consul/key" [WRITE "key" "cas" "flags" "!acquire" "!release" "!recurse"],
         size(Size::Value) => consul::write_key;

@@ -17,6 +17,7 @@ use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::shapes::{self, PutBody, RenewBody};
 use crate::api::http::txn::read_body;
+use crate::api::methods::Served;
 
 pub(super) fn list(ask: &RouteRequest<'_>) -> PlanResult {
     let options = ask.read_options()?;
@@ -166,10 +167,10 @@ pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::FencesForget, &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
 }
 
-/// GET `/v1/holdfast/history`: lists the deleted variables.
-pub(super) fn deleted(ask: &RouteRequest<'_>) -> PlanResult {
+/// Lists the deleted variables or keys.
+pub(super) fn deleted(ask: &RouteRequest<'_>, method: impl Served) -> PlanResult {
     let options = ask.read_options()?;
-    ask.sparse_call(methods::VariablesDeleted, Rendering::List("Deleted"), |map| {
+    ask.sparse_call(method, Rendering::List("Deleted"), |map| {
         options.add_to(map.flag(NEWEST_FIRST, ask.query.has("newest")))
     })
 }
@@ -184,6 +185,12 @@ pub(super) fn history(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call(methods::VariableHistory, &arguments, Rendering::Item("History", "variable not found"))
 }
 
+pub(super) const NO_SINGLE_ERASE: &str = "a single version cannot be erased, only the whole history";
+
+pub(super) fn is_recursive(ask: &RouteRequest<'_>) -> bool {
+    ask.query.flag("recursive") && ask.query.text("recursive") != "false"
+}
+
 /// DELETE `/v1/holdfast/history/:path`. Without a path, it erases the history of a whole namespace.
 pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
     let path = ask.part(0).to_owned();
@@ -191,9 +198,8 @@ pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "the prefix to erase goes into the URL's path"));
     }
     if !path.is_empty() && ask.query.guard("version", "can not parse version")?.is_some() {
-        return Err(refusal(400, "a single version cannot be erased, only the whole history"));
+        return Err(refusal(400, NO_SINGLE_ERASE));
     }
-    let recursive = ask.query.flag("recursive") && ask.query.text("recursive") != "false";
-    let arguments = EraseRequest { path, recursive, write: ask.write() };
+    let arguments = EraseRequest { path, recursive: is_recursive(ask), write: ask.write() };
     ask.call(methods::VariableHistoryErase, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -40,7 +40,7 @@ fn neither_a_read_nor_its_replay_shows_a_hidden_key() {
 
     let command = Command::KvTransact { ops: vec![KvOp { verb: KvVerb::GetTree, ..KvOp::default() }] };
     let (tag, Resolved { index, result }) = (command.tag(), world.write(command));
-    let stored = StoredResult { index, tag, result, finish: kept(&Finish::KvWrite) };
+    let stored = StoredResult { index, tag, result, finish: kept(&Finish::KvWrite { author: Default::default() }) };
     for (token, is_shown) in [(ROOT, true), (&token, false)] {
         let (body, caller, name) = (&map(&[("AuthToken", text(token))]), &World::connection(), "Holdfast.KVTxn");
         let request = Request { method: name, body, base: 0, caller, last_run: true };

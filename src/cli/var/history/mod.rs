@@ -16,7 +16,7 @@ use crate::cli::var::{PAGE_ITEMS, path, query, time};
 use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
 use crate::client::{Client, Error};
 use crate::console::log_line;
-use crate::state::var::history::RESTORE_AUTHOR;
+use crate::state::history::RESTORE_AUTHOR;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{

@@ -8,7 +8,7 @@ use crate::cli::args::UndoArgs;
 use crate::cli::var::changes::{Items, command};
 use crate::cli::var::{DEFAULT_NAMESPACE, apply, confirmation, dropped, held_lock, read};
 use crate::cli::{Context, Exit, Failure, output};
-use crate::state::var::history::RESTORE_AUTHOR;
+use crate::state::history::RESTORE_AUTHOR;
 use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{CREATED, VariableHistory, VariableVersion};
 

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::api::var::history::tree::is_in_tree;
+use crate::api::history::tree::is_in_tree;
 use crate::cli::args::ImportArgs;
 use crate::cli::input::{self, Rereadable};
 use crate::cli::progress::Progress;

@@ -8,7 +8,7 @@ pub(super) mod import;
 pub(super) mod report;
 pub(super) mod undo;
 
-use crate::api::var::history::tree::is_in_tree;
+use crate::api::history::tree::is_in_tree;
 use crate::cli::var::path;
 use crate::cli::{Failure, output};
 

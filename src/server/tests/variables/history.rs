@@ -14,6 +14,7 @@ use crate::server::tests::large_calls::{ROOT, roomy, with_acls_and};
 use crate::server::tests::restores::{force, leader};
 use crate::server::tests::rig::Rig;
 use crate::server::tests::stored_secrets::learn_members;
+use crate::state::history::Store;
 use crate::state::snapshot;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -168,7 +169,7 @@ fn the_first_write_with_a_history_keeps_the_value_that_it_replaces() {
     keep_history(&mut api, false);
     api.put("a", json!({ "k": "lost" }));
     let kept = api.put("a", json!({ "k": "kept" }));
-    assert_eq!(api.0.current_state.load().history_index().0, 0);
+    assert_eq!(api.0.current_state.load().history(Store::Variables).index().0, 0);
     keep_history(&mut api, true);
     api.put("a", json!({ "k": "wrong" }));
     assert_eq!(api.column("a", "Author"), json!(["token 00000063", ""]));
@@ -195,7 +196,7 @@ fn a_setting_of_zero_erases_the_history_and_makes_no_more() {
     for off in [roomy().with(|it| it.history_versions = 0), roomy().with(|it| it.history_time = Duration::ZERO)] {
         let mut fresh = Api::with(off.clone());
         fresh.put("a", json!({ "k": "1" }));
-        assert_eq!(fresh.0.current_state.load().history_index().0, 0);
+        assert_eq!(fresh.0.current_state.load().history(Store::Variables).index().0, 0);
 
         let mut api = Api::new();
         api.put("a", json!({ "k": "1" }));
@@ -240,7 +241,7 @@ fn versions_follow_a_full_rotation_and_come_back_with_their_snapshot() {
     let old_key = api.0.newest();
     api.0.rotate(false);
     api.put("a", json!({ "k": "third" }));
-    assert_eq!(api.0.current_state.load().versions_under_keys(&[&old_key]).count(), 2);
+    assert_eq!(api.0.current_state.load().history(Store::Variables).versions_under_keys(&[&old_key]).count(), 2);
     api.0.rotate(true);
     assert!(!api.0.current_state.load().is_key_used(&old_key));
     let (archive, saved) = (api.0.save(), api.history("a")["Versions"].clone());

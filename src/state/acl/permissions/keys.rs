@@ -9,16 +9,24 @@ use super::{Acl, Blocks, DENY, Glob, VarCapability};
 /// Maximum number of prefixes that [`Acl::permitted_prefixes`] examines.
 const PREFIXES_MAX: usize = 64;
 
-fn need_of(capability: VarCapability) -> Need {
+/// Returns what Consul's policies must grant. Neither they nor the default policy ever grant earlier values.
+fn need_of(capability: VarCapability) -> Option<Need> {
     match capability {
-        VarCapability::List | VarCapability::Read | VarCapability::LockRead | VarCapability::History => Need::Read,
-        VarCapability::Write | VarCapability::Destroy => Need::Write,
+        VarCapability::List | VarCapability::Read | VarCapability::LockRead => Some(Need::Read),
+        VarCapability::Write | VarCapability::Destroy => Some(Need::Write),
+        VarCapability::History => None,
     }
 }
 
 impl Acl {
     fn key_blocks(&self) -> Blocks {
         if self.variables_cover_keys { Blocks::KeysAndVariables } else { Blocks::Keys }
+    }
+
+    /// Returns the blocks that must all allow a capability. No `variables` block grants the earlier values of keys.
+    fn blocks_for(&self, capability: VarCapability) -> impl Iterator<Item = Blocks> {
+        let only_keys = self.variables_cover_keys && capability == VarCapability::History;
+        only_keys.then_some(Blocks::Keys).into_iter().chain([self.key_blocks()])
     }
 
     fn key_globs_under(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = &Glob> {
@@ -36,11 +44,12 @@ impl Acl {
             self.denies_namespace(namespace)
                 || self.sets_to_check(self.key_blocks()).any(|set| set.overrides_default(namespace, key))
         };
-        self.consul_allows(|it| it.decide(Resource::Key, key, need_of(capability)), is_overridden)
+        need_of(capability)
+            .is_some_and(|need| self.consul_allows(|it| it.decide(Resource::Key, key, need), is_overridden))
     }
 
     fn own_policies_allow_key(&self, namespace: &str, key: &str, capability: VarCapability) -> bool {
-        self.management || self.rules_allow(self.key_blocks(), namespace, key, capability.bit())
+        self.management || self.blocks_for(capability).all(|it| self.rules_allow(it, namespace, key, capability.bit()))
     }
 
     /// Like [`Acl::allows_key`], for what only holdfast derives from the permissions on existing keys: using the session
@@ -72,13 +81,17 @@ impl Acl {
 
     /// Whether a capability is certain to be allowed on all keys that can have this prefix.
     pub(crate) fn allows_all_keys_under(&self, namespace: &str, prefix: &str, capability: VarCapability) -> bool {
-        let decide = |it: &ConsulAcl| it.decide_all_under(Resource::Key, prefix, need_of(capability));
+        let consul_allows = |need| {
+            let decide = |it: &ConsulAcl| it.decide_all_under(Resource::Key, prefix, need);
+            self.consul_allows(decide, || self.overrides_default_under(namespace, prefix))
+        };
         self.own_policies_allow_all_under(namespace, prefix, capability)
-            || self.consul_allows(decide, || self.overrides_default_under(namespace, prefix))
+            || need_of(capability).is_some_and(consul_allows)
     }
 
     fn own_policies_allow_all_under(&self, namespace: &str, prefix: &str, capability: VarCapability) -> bool {
-        self.management || self.rules_allow_all_under(self.key_blocks(), namespace, prefix, capability.bit())
+        self.management
+            || self.blocks_for(capability).all(|it| self.rules_allow_all_under(it, namespace, prefix, capability.bit()))
     }
 
     /// Returns longer prefixes than `prefix` under which holdfast's policies allow a capability on all keys, including

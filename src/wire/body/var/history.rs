@@ -1,13 +1,21 @@
 //! Requests and replies of the methods for the history of variables, which Nomad does not have.
+//!
+//! The methods for the history of Consul's keys share them. A path is then a key, a prefix is plain text, and the
+//! namespace is empty. A key has the two items `value` and `flags`.
 
 use std::collections::BTreeMap;
 
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
+use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 /// The field of the arguments of `Holdfast.VariablesDeleted` that asks for one page with the latest deletions.
 #[cfg(feature = "server")]
 pub(crate) const NEWEST_FIRST: &str = "NewestFirst";
+
+/// The field of the arguments of a transaction that names the index to which an undo returns with it.
+#[cfg(feature = "server")]
+pub(crate) const UNDO_TO: &str = "UndoTo";
 
 /// The [`VariableVersion::change`] of a version before which the variable had no items.
 pub const CREATED: &str = "created";
@@ -82,6 +90,10 @@ wire_structs! {
         restored: u64 = "Restored",
         /// The time of that restore, in nanoseconds since the Unix epoch.
         restored_time: i64 = "RestoredTime",
+        + {
+            /// Whether it is a key that a session holds.
+            held: bool = "Held",
+        }
     }
     /// Reply of `Holdfast.VariableHistory`.
     pub struct HistoryResponse {
@@ -135,6 +147,12 @@ wire_structs! {
         modify_index: u64 = "ModifyIndex",
         /// The items to write.
         items: Option<BTreeMap<String, String>> = "Items",
+        + {
+            /// The value to write to a key.
+            value: Bytes = "Value",
+            /// The flags to write to a key.
+            flags: u64 = "Flags",
+        }
     }
     /// Reply of `Holdfast.VariablesAt`.
     pub struct PastResponse {

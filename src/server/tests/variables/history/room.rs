@@ -52,7 +52,7 @@ fn records_of_authors_go_first_and_are_no_loss() {
     }
     assert_eq!(api.column("d0/0", "Author"), json!([""]));
     assert!(api.items("prod/db", first).is_ok() && !api.has_notice());
-    assert!(api.0.current_state.load().history_known_from("default", "").index < first);
+    assert!(api.0.current_state.load().history(Store::Variables).known_from("default", "").index < first);
 }
 
 #[test]

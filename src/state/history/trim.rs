@@ -1,8 +1,10 @@
 //! Decides which versions go when the history lacks room, so that one writer's versions do not push out another's.
 //!
 //! Records that hold only the current version's author go first. Then each step takes the namespace with the most
-//! history, and there the top-level directory with the most. In it, the oldest value goes that is not its variable's
+//! history, and there the top-level directory with the most. In it, the oldest value goes that is not its row's
 //! newest earlier one, and only without any such value the oldest of the rest. A deletion goes with the value before it.
+//!
+//! The two stores share one room, and neither can push the other below half of it: see [`HistoryView::share_of`].
 //!
 //! No index is kept for this order, since every write would pay for it. A trim reads all rows, and frees enough to pay
 //! for that. Servers must agree on the order, so another one needs new commands.
@@ -13,11 +15,10 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::table::{EntryPosition, Table};
-use crate::state::var::Var;
 use crate::state::{Applied, State};
 
 use super::losses::directory;
-use super::{Content, Edit, History, VERSION_BYTES, VarHistory, Version};
+use super::{Edit, History, HistoryRow, HistoryView, Live, Store, VERSION_BYTES, Version};
 
 /// Memory that is assumed for the name of an author, in bytes.
 const AUTHOR_BYTES: u64 = 64;
@@ -32,7 +33,7 @@ pub(crate) fn trimmed_bytes(room_bytes: u64) -> u64 {
 struct Directory<'a> {
     bytes: u64,
     /// The rows, until the first one must go. Then they move to `order`.
-    rows: Vec<&'a VarHistory>,
+    rows: Vec<&'a HistoryRow>,
     order: BinaryHeap<Reverse<(Rank, &'a str)>>,
 }
 
@@ -42,7 +43,7 @@ type Shares<'a> = BTreeMap<&'a str, BTreeMap<&'a str, Directory<'a>>>;
 /// Whether a row's oldest value is its last earlier one, and the date at which it was replaced.
 type Rank = (bool, i64);
 
-fn shares(table: &Table<VarHistory>) -> Shares<'_> {
+fn shares(table: &Table<HistoryRow>) -> Shares<'_> {
     let mut shares = Shares::new();
     for row in table.rows().filter(|row| row.queued.is_some_and(|(is_current, _)| !is_current)) {
         let (namespace, path) = row.name();
@@ -54,10 +55,10 @@ fn shares(table: &Table<VarHistory>) -> Shares<'_> {
 }
 
 fn has_value(version: &Arc<Version>) -> bool {
-    matches!(version.content, Content::Replaced(_))
+    version.stored_value().is_some()
 }
 
-fn rank(row: &VarHistory) -> Rank {
+fn rank(row: &HistoryRow) -> Rank {
     let Some(oldest) = row.versions.iter().position(has_value) else { return (false, i64::MIN) };
     let later = &row.versions[oldest + 1..];
     (!later.iter().any(has_value), later.first().map_or(i64::MIN, |next| next.date))
@@ -118,33 +119,39 @@ impl History {
 impl State {
     /// Applies `HistoryTrim`.
     pub(in crate::state) fn trim_history(&mut self, at: EntryPosition, bytes_max: u64) -> Applied {
-        self.begin_losses(at);
+        self.begin_losses(Store::Variables, at);
         self.history.trim(at, bytes_max);
         Applied::default()
     }
 
     /// Returns this state with at most so much history.
     pub(crate) fn with_history_within(mut self, bytes_max: u64) -> State {
-        self.history.drop_beyond(self.api_index(), bytes_max);
+        let index = self.api_index();
+        self.key_history.record_backlog(index, usize::MAX);
+        for store in Store::ALL {
+            let share = self.history(store).share_of(bytes_max);
+            self.history_mut(store).drop_beyond(index, share);
+        }
         self
     }
+}
 
-    /// Returns whether a history with `room_bytes` would keep the items of all these variables of one namespace, if they
-    /// were deleted now.
-    pub(crate) fn would_keep<'a>(&self, vars: impl Iterator<Item = &'a Var>, room_bytes: u64) -> bool {
-        let (mut needs, mut own) = (BTreeMap::<&str, u64>::new(), "");
-        for var in vars {
-            let Some(items) = &var.encrypted else { continue };
-            let texts = AUTHOR_BYTES + (var.namespace.len() + var.path.len()) as u64;
-            *needs.entry(directory(&var.path)).or_default() += 2 * (VERSION_BYTES + texts) + items.bytes.0.len() as u64;
-            own = &var.namespace;
+impl HistoryView<'_> {
+    /// Returns whether a history with `room_bytes` would keep the values of all these variables or keys of the namespace
+    /// `own`, if they were deleted now.
+    pub(crate) fn would_keep<'a>(self, own: &str, all: impl Iterator<Item = Live<'a>>, room_bytes: u64) -> bool {
+        let mut needs = BTreeMap::<&str, u64>::new();
+        for live in all {
+            let Some(value) = live.value else { continue };
+            let texts = AUTHOR_BYTES + (own.len() + live.path.len()) as u64;
+            *needs.entry(directory(live.path)).or_default() += 2 * (VERSION_BYTES + texts) + value.len() as u64;
         }
         let (needed, room_bytes) = (needs.values().sum::<u64>(), trimmed_bytes(room_bytes));
-        if needed == 0 || self.history_bytes() + needed <= room_bytes {
+        if needed == 0 || self.bytes() + needed <= room_bytes {
             return true;
         }
         // The new values are the last of their directories to go, and not before the larger ones have shrunk to them.
-        let (mut shares, level) = (shares(&self.history.table), needs.values().copied().max().unwrap_or(0));
+        let (mut shares, level) = (shares(&self.tables().table), needs.values().copied().max().unwrap_or(0));
         let beside = shares
             .remove(own)
             .unwrap_or_default()

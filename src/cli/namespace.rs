@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cli::args::NamespaceCommand;
 use crate::cli::output;
-use crate::cli::var::history::remarks;
+use crate::cli::var::history::{Space, remarks};
 use crate::cli::{Context, Exit, Failure};
 use crate::console::log_line;
 use crate::wire::body::namespace::{
@@ -27,7 +27,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCom
         NamespaceCommand::Apply { description, meta, name } => apply(context, out, name, description.as_ref(), meta),
         NamespaceCommand::Delete { name } => {
             let request = NamespaceDeleteRequest { namespaces: vec![name.clone()], write: context.write() };
-            let erased = remarks::stat(context, name, "").map_or(0, |history| history.earlier);
+            let erased = remarks::stat(context, Space::Variables(name), "").map_or(0, |history| history.earlier);
             let reply = context.client().invoke(methods::DeleteNamespaces, &request)?;
             let (index, versions) = (reply.meta.index, remarks::earlier_versions(erased));
             let remark = if erased > 0 { format!("\nThis erased {versions} of its variables") } else { String::new() };

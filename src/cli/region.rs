@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::cli::args::{
     ADDRESS_VARIABLE, ANY_NAME, CA_VARIABLE, CaCommand, Command, ConsulCommand, DEFAULT_ADDRESS, ExportArgs, Global,
-    OperatorCommand, ProfileCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
+    KvCommand, OperatorCommand, ProfileCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
 };
 use crate::cli::hedging::Hedged;
 use crate::cli::{Context, Failure, environment, settings};
@@ -33,6 +33,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. } | ProfileCommand::Renew)
             | Command::Doctor(_)
             | Command::Consul(ConsulCommand::Check { .. })
+            | Command::Kv(KvCommand::Export { snapshot: Some(_), .. })
             | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))
             | Command::Completion { .. }
             | Command::Operator(

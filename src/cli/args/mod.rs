@@ -37,7 +37,7 @@ pub(crate) use self::enrolment::{
     CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, LeaveArgs,
     MachineArgs, ProfileCommand, RevokedAgents,
 };
-pub(crate) use self::kv::KvCommand;
+pub(crate) use self::kv::{KvCommand, KvHistoryArgs, KvUndoArgs};
 pub(crate) use self::node::{NodeCommand, ServiceCommand};
 pub(crate) use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, PeerArgs, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,

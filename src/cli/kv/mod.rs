@@ -1,4 +1,4 @@
-//! `holdfast kv`: reads, writes, exports and imports Consul's keys, and lists their sessions.
+//! `holdfast kv`: reads, writes, exports and imports Consul's keys, undoes changes to them, and lists their sessions.
 //!
 //! Only a person at a terminal gets questions, hints and a guess at the key that was meant. A script acts on exactly
 //! the key that it names, since `/a` may be what is left of `$FOLDER/a`. It is warned only if a command that succeeds
@@ -6,6 +6,7 @@
 
 pub(super) mod entries;
 pub(super) mod flags;
+mod history;
 pub(super) mod read;
 pub(super) mod transfer;
 mod unreadable;
@@ -38,14 +39,20 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
     let target_of =
         |typed: &str, yes: bool| if asks(context, yes) { resolve_key(context, typed) } else { Ok(typed.to_owned()) };
     match command {
-        KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, access, key, .. } => {
+        KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, access, key, version, .. } => {
             let file = named_file(file.as_deref());
             let (is_saved, escapes) = (file.is_some(), context.is_terminal && file.is_none());
             let format = Format { detailed: *detailed, base64: *base64, escapes, is_saved };
             let get = |out: &mut dyn Write| match (keys, recurse) {
                 (true, _) => read::list(context, out, &resolve_prefix(context, key)?, separator),
                 (_, true) => read::get_tree(context, out, &resolve_prefix(context, key)?, format),
-                _ => read::get(context, out, key, format),
+                _ => match version {
+                    Some(version) => {
+                        let entry = history::read_version(context, &history::resolve(context, key)?, *version)?;
+                        read::print(context, out, &entry, format)
+                    }
+                    None => read::get(context, out, key, format),
+                },
             };
             let Some(file) = file else { return get(out) };
             let mut bytes = Vec::new();
@@ -65,6 +72,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
             let op = KvOperation { flags: *flags, session: session.clone().unwrap_or_default(), ..op };
             write::put(context, out, op, value, asks(context, *yes))
         }
+        KvCommand::History(args) => history::run(context, out, args),
+        KvCommand::Undo(args) => history::undo(context, out, args),
         KvCommand::List { separator, prefix, .. } => {
             read::list(context, out, &prefix_of(prefix)?, separator.as_deref().unwrap_or_default())
         }
@@ -75,8 +84,19 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
         KvCommand::Delete { check_index, yes, key, .. } => {
             write::delete(context, out, &target_of(key, *yes)?, *check_index, asks(context, *yes))
         }
+        KvCommand::Export { out: file, prefix, snapshot: Some(path), keyring, wrapping_key, .. } => {
+            let snapshot =
+                transfer::Snapshot { path, keyring: keyring.as_deref(), wrapping_key: wrapping_key.as_deref() };
+            transfer::export(
+                context,
+                out,
+                prefix.as_deref().unwrap_or_default(),
+                named_file(file.as_deref()),
+                Some(snapshot),
+            )
+        }
         KvCommand::Export { out: file, prefix, .. } => {
-            transfer::export(context, out, &prefix_of(prefix)?, named_file(file.as_deref()))
+            transfer::export(context, out, &prefix_of(prefix)?, named_file(file.as_deref()), None)
         }
         KvCommand::Import { dry_run, yes, file } => transfer::import(context, out, file, *dry_run, asks(context, *yes)),
         KvCommand::Sessions { destroy: None, .. } => sessions(context, out),

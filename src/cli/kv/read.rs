@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 use crate::cli::export_stream;
 use crate::cli::other_store::{Other, appended};
+use crate::cli::var::history::Space;
+use crate::cli::var::history::remarks::removal;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadResponse};
@@ -105,14 +107,22 @@ pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: F
     if key.contains("//") && is_interactive(context) && peek(context, &key)?.is_none() {
         key = key.split_inclusive('/').filter(|part| *part != "/").collect();
     }
-    let entry =
-        read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key, shows_hints(context), "get")))?;
+    let entry = read(context, &key)?.ok_or_else(|| {
+        Failure::Other(match shows_hints(context).then(|| removal(context, Space::Keys, &key)).flatten() {
+            Some(hint) => format!("there is no key {key:?}; {hint}"),
+            None => missing(context, &key, shows_hints(context), "get"),
+        })
+    })?;
+    print(context, out, &entry, format)
+}
+
+pub(super) fn print(context: &Context, out: &mut dyn Write, entry: &KvEntry, format: Format) -> Result<Exit, Failure> {
     if context.json {
-        output::json(out, &to_json(&entry))?;
+        output::json(out, &to_json(entry))?;
     } else if format.detailed {
-        print_details(out, &entry, format)?;
+        print_details(out, entry, format)?;
     } else if format.base64 {
-        writeln!(out, "{}", value_text(&entry, format))?;
+        writeln!(out, "{}", value_text(entry, format))?;
     } else if format.escapes {
         String::from_utf8_lossy(&entry.value.0)
             .lines()

@@ -12,17 +12,60 @@ use serde_json::json;
 
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
+use crate::cli::var::tree::export::{check_output, open_snapshot};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
-use crate::wire::body::kv::{DEFAULT_VALUE_BYTES, KvListRequest, KvOperation, KvWriteRequest, MAX_TXN_OPS};
+use crate::wire::body::kv::{DEFAULT_VALUE_BYTES, KvEntry, KvListRequest, KvOperation, KvWriteRequest, MAX_TXN_OPS};
 use crate::wire::class::{split_status, without_hops};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::methods::{self};
 
 use super::entries::{Entries, open};
+use super::history::WrittenPrefixes;
 use super::read::{none_under, pages, values_at_one_index};
 use super::unreadable::UnreadableSearch;
-use super::{confirm, keys, operation, warn, warn_of_slash};
+use super::{confirm, keys, operation, slash_advice, warn, warn_of_slash};
+
+/// The files of `--snapshot`.
+#[derive(Clone, Copy)]
+pub(super) struct Snapshot<'a> {
+    pub(super) path: &'a Path,
+    pub(super) keyring: Option<&'a Path>,
+    pub(super) wrapping_key: Option<&'a Path>,
+}
+
+/// Calls `each` with the keys of a snapshot that begin with a prefix.
+fn from_snapshot(
+    snapshot: Snapshot<'_>,
+    prefix: &str,
+    mut each: impl FnMut(&[KvEntry]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (state, cipher) = open_snapshot(snapshot.path, snapshot.keyring, snapshot.wrapping_key)?;
+    for row in state.kv_under(prefix, "") {
+        let value = row.encrypted.as_ref().map(|value| cipher.decrypt_value(&row.key, value)).transpose();
+        let value = value.map_err(|why| Failure::in_file(snapshot.path, format!("key {:?}: {why}", row.key)))?;
+        each(&[row.entry(value.unwrap_or_default())])?;
+    }
+    Ok(())
+}
+
+/// Calls `each` with the pages of the servers' keys that begin with a prefix.
+fn from_servers(
+    context: &Context,
+    prefix: &str,
+    mut each: impl FnMut(&[KvEntry]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut search = UnreadableSearch::new(context, prefix);
+    values_at_one_index(context, prefix, |page| {
+        if let Some(key) = search.beside(page)? {
+            return Err(Failure::Other(format!(
+                "the export would be incomplete: the token may list {key:?} but not read it; use a token that may, or \
+                 a longer prefix"
+            )));
+        }
+        each(&page.entries)
+    })
+}
 
 /// Writes one entry per line. The list is closed last, so the output of a failed export is not valid JSON.
 pub(super) fn export(
@@ -30,7 +73,9 @@ pub(super) fn export(
     out: &mut dyn Write,
     prefix: &str,
     name: Option<&Path>,
+    snapshot: Option<Snapshot<'_>>,
 ) -> Result<Exit, Failure> {
+    check_output(name, snapshot.map(|snapshot| snapshot.path))?;
     let mut file = name.map(PrivateFile::create).transpose()?;
     // The line of progress would mix with an export on the terminal.
     let progress = (file.is_some() || !context.is_terminal).then(|| Progress::new(context, "Exporting"));
@@ -39,34 +84,37 @@ pub(super) fn export(
         Some(file) => file.write_all(bytes),
         None => Ok(out.write_all(bytes)?),
     };
-    let (mut count, mut search) = (0, UnreadableSearch::new(context, prefix));
-    values_at_one_index(context, prefix, |page| {
-        if let Some(key) = search.beside(page)? {
-            return Err(Failure::Other(format!(
-                "the export would be incomplete: the token may list {key:?} but not read it; use a token that may, or \
-                 a longer prefix"
-            )));
-        }
+    let mut count = 0;
+    let add = |entries: &[KvEntry]| {
         let mut lines = Vec::new();
-        for entry in &page.entries {
+        for entry in entries {
             let item = json!({ "key": &*entry.key, "flags": entry.flags, "value": STANDARD.encode(&entry.value.0) });
             write!(lines, "{}\n\t{item}", if count == 0 { "[" } else { "," })?;
             count += 1;
         }
-        progress.iter().for_each(|progress| progress.add(page.entries.len()));
+        progress.iter().for_each(|progress| progress.add(entries.len()));
         write(&lines)
-    })?;
+    };
+    match snapshot {
+        Some(snapshot) => from_snapshot(snapshot, prefix, add)?,
+        None => from_servers(context, prefix, add)?,
+    }
     drop(progress);
     write(if count == 0 { b"[]\n" } else { b"\n]\n" })?;
-    let nothing = format!("nothing was exported: {}", none_under(context, prefix));
+    let nothing = || match snapshot {
+        Some(_) => {
+            format!("nothing was exported: no key of the snapshot begins with {prefix:?}{}", slash_advice(prefix))
+        }
+        None => format!("nothing was exported: {}", none_under(context, prefix)),
+    };
     match (file, count) {
         // A wrong prefix or token must not replace a backup with an empty one.
-        (Some(_), 0) => return Err(Failure::Other(nothing)),
+        (Some(_), 0) => return Err(Failure::Other(nothing())),
         (Some(file), _) => {
             file.keep()?;
             context.print(out, &json!({ "keys": count }), &format!("Exported {}", keys(count)))?;
         }
-        (None, 0) => warn(&nothing),
+        (None, 0) => warn(&nothing()),
         (None, _) => {}
     }
     Ok(Exit::Done)
@@ -83,9 +131,11 @@ pub(super) fn import(
     let (name, mut source) = open(argument)?;
     let (mut total, mut largest, mut with_slash) = (0, KvOperation::default(), None);
     let (hasher, mut digests) = (RandomState::new(), BTreeMap::new());
+    let mut prefixes = WrittenPrefixes::default();
     for op in Entries::new(&name, &mut source, "; nothing was imported")? {
         let op = op?;
         total += 1;
+        prefixes.add(&op.key);
         if op.key.starts_with('/') {
             with_slash.get_or_insert_with(|| op.key.clone());
         }
@@ -118,12 +168,15 @@ pub(super) fn import(
         let count = keys(replaced.len() + unreadable.len());
         confirm(&format!("Replace the value or flags of {count}, such as {first:?}?"))?;
     }
+    let version = prefixes.version_now(context);
+    let ways_back = || version.map(|version| prefixes.ways_back(context, version)).unwrap_or_default();
     let progress = Progress::new(context, "Importing");
     progress.begin_keys("Importing", Some(total as u64));
     let (client, mut done, mut index, mut failure) = (context.client(), 0, 0, None);
     let report_part = |done| {
-        progress
-            .suspend(|| log_line(&format!("the first {done} of {total} keys are imported; importing again is safe")));
+        let undo = if done > 0 { ways_back() } else { String::new() };
+        let text = format!("the first {done} of {total} keys are imported; importing again is safe{undo}");
+        progress.suspend(|| text.lines().for_each(log_line));
     };
     let entries = Entries::new(&name, &mut source, "; the file has changed since it was checked")?;
     let mut ops = entries.map_while(|op| op.map_err(|error| failure = Some(error)).ok()).peekable();
@@ -140,7 +193,11 @@ pub(super) fn import(
     }
     drop(progress);
     with_slash.iter().for_each(|key| warn_of_slash(key));
-    context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {}", keys(total)))
+    context.print(
+        out,
+        &json!({ "keys": total, "index": index, "undo_version": version }),
+        &format!("Imported {}{}", keys(total), ways_back()),
+    )
 }
 
 /// Takes the next items whose operations fit into one transaction, and at least one.

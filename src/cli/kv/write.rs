@@ -8,6 +8,9 @@ use serde_json::json;
 
 use crate::api::kv::encoding::decode_value;
 use crate::cli::input;
+use crate::cli::var::history::Space;
+use crate::cli::var::history::remarks::{Kept, stat, warn_if_unkept};
+use crate::cli::var::tree::undo::command_for;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::config::CONSUL_VALUE_BYTES_MAX;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
@@ -40,7 +43,7 @@ pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Resul
     decode_value(&text).ok_or_else(|| Failure::Usage("the value is not in base64".to_owned()))
 }
 
-fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {
+pub(super) fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {
     Ok(context.client().invoke(methods::KvApply, &KvWriteRequest { ops: vec![op], write: context.write() })?)
 }
 
@@ -132,16 +135,31 @@ pub(super) fn delete(
 
 pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, asks: bool) -> Result<Exit, Failure> {
     let prefix = if asks { resolve_prefix(context, typed)? } else { typed.to_owned() };
+    // The deletion is sent all the same, since the token may delete keys that it may not list.
+    let first = first_listed(context, &prefix)?;
+    let history = first.as_ref().and_then(|_| stat(context, Space::Keys, &prefix));
+    // A script is not warned of a setting that its operator has chosen.
+    let is_news = history.as_ref().filter(|history| history.off.is_empty() || shows_hints(context));
+    is_news.iter().for_each(|history| warn_if_unkept(Space::Keys, history));
     if asks {
         confirm(&question(context, &prefix)?)?;
     }
-    // The deletion is sent all the same, since the token may delete keys that it may not list.
-    let is_empty = first_listed(context, &prefix)?.is_none();
     let index = apply(context, operation(KvVerb::DeleteTree, &prefix, None))?;
-    if is_empty {
+    let Some(first) = first else {
         warn(&none_under(context, &prefix));
+        return context.done(out, "Saw no keys under", &prefix, index);
+    };
+    let mut text = format!("Deleted the keys under {}, index {index}", output::clean(&prefix));
+    // The deletion is one entry, so the point in time before it is exact.
+    let (history, version) = (history.filter(|history| history.off.is_empty()), index.saturating_sub(1));
+    if let Some(history) = &history {
+        let kept = Kept::fetch(context, &context.client(), (Space::Keys, &first)).for_tree();
+        let (kept, what) = if history.fits { (kept, "the keys back") } else { (kept.in_part(), "back what is kept") };
+        let erase = Space::Keys.command("history --erase --recursive", if prefix.is_empty() { "/" } else { &prefix });
+        let undo = command_for(Space::Keys, &prefix, version);
+        text += &kept.remark(&format!("{undo} brings {what}, and {erase} erases the versions"));
     }
-    context.done(out, if is_empty { "Saw no keys under" } else { "Deleted the keys under" }, &prefix, index)
+    context.print(out, &json!({ "name": prefix, "index": index, "undo_version": history.map(|_| version) }), &text)
 }
 
 /// Describes the keys under a prefix, with those that are held and those beside the folder that it seems to name.

@@ -15,7 +15,7 @@ use crate::base::time::format_duration;
 use crate::cli::connection::Connection;
 use crate::cli::other_store::Other;
 use crate::cli::var::child::{Mailbox, say};
-use crate::cli::var::history::remarks;
+use crate::cli::var::history::{Space, remarks};
 use crate::cli::{Context, Failure, output};
 use crate::client::pauses::Pauses;
 use crate::wire::class::without_hops;
@@ -58,7 +58,10 @@ pub(super) fn missing(namespace: &str, path: &str) -> Failure {
 
 /// Like [`missing`], but asks whether the variable was removed, or the user may have meant one of Consul's keys.
 pub(super) fn not_found(context: &Context, namespace: &str, path: &str) -> Failure {
-    match Other::Keys.with_name(context, path, "get").or_else(|| remarks::removal(context, namespace, path)) {
+    match Other::Keys
+        .with_name(context, path, "get")
+        .or_else(|| remarks::removal(context, Space::Variables(namespace), path))
+    {
         Some(hint) => Failure::Other(format!("there is no variable {path:?}; {hint}")),
         None => missing(namespace, path),
     }

@@ -15,7 +15,7 @@ mod once;
 mod path;
 pub(super) mod purge;
 mod spec;
-mod tree;
+pub(super) mod tree;
 mod txn;
 mod watch;
 

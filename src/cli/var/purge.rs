@@ -7,7 +7,8 @@ use serde_json::Value;
 use crate::cli::other_store::{Other, appended};
 use crate::cli::progress::Progress;
 use crate::cli::var::changes::command;
-use crate::cli::var::history::remarks::{Kept, stat};
+use crate::cli::var::history::Space;
+use crate::cli::var::history::remarks::{Kept, stat, warn_if_unkept};
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, undo, variables};
@@ -56,7 +57,7 @@ pub(super) fn one(
         let why = delete_conflict(&reply, if check_index.is_some() { exists() } else { Some(true) });
         return Err(Failure::Other(format!("{path} was not removed: {why}")));
     }
-    let kept = Kept::fetch(context, &client, (namespace, path));
+    let kept = Kept::fetch(context, &client, (Space::Variables(namespace), path));
     let (undo, erase) = (command("undo", namespace, path), command("history --erase", namespace, path));
     let remedies = format!("{undo} brings the variable back, and {erase} erases them");
     let history = if existed || kept.are_kept.is_some() { kept.remark(&remedies) } else { String::new() };
@@ -114,28 +115,22 @@ pub(super) fn recursive(
     })?;
     let total = progress.end();
     let place = tree.describe(namespace);
-    let mut history = if total > 0 { stat(context, namespace, tree.prefix()) } else { None };
-    match &history {
-        Some(history) if history.fits => {}
-        Some(history) if history.off.is_empty() => {
-            log_line("warning: these variables do not fit into the history, so an undo may not bring all of them back");
-        }
-        Some(history) => log_line(&format!("warning: this cannot be undone: {}", output::clean(&history.off))),
-        None => {}
-    }
+    let mut history = if total > 0 { stat(context, Space::Variables(namespace), tree.prefix()) } else { None };
+    history.iter().for_each(|history| warn_if_unkept(Space::Variables(namespace), history));
     if total == 0 {
         crate::cli::diagnosis::warn_if_anonymous(context);
     } else if !yes {
         confirm("Remove", &format!("{} {place}", variables(total)), "removed")?;
         // An undo must not revert what others have written during the question.
-        history = stat(context, namespace, tree.prefix());
+        history = stat(context, Space::Variables(namespace), tree.prefix());
     }
     let history = history.filter(|history| history.off.is_empty());
     let progress = Progress::new(context, "Removing");
     progress.begin_variables("Removing", Some(total));
     let mut report = Report::new(context, out, progress);
     let (mut removed, mut kept, mut last_removed) = (0, 0, None);
-    let undo = history.as_ref().map(|history| undo::command_for(namespace, tree.prefix(), history.version));
+    let undo =
+        history.as_ref().map(|history| undo::command_for(Space::Variables(namespace), tree.prefix(), history.version));
     undo.iter().for_each(|command| undo::announce(&mut report, total, command));
     let walked = calls.each_page(namespace, &tree, |page| {
         // The question was not about variables that were created after the count.
@@ -158,11 +153,12 @@ pub(super) fn recursive(
         report.progress.suspend(|| log_line(&format!("to bring back what has been removed so far, run {undo}")));
     }
     walked?;
-    let versions =
-        last_removed.map_or(Kept::NOTHING, |path| Kept::fetch(context, &context.client(), (namespace, &path)));
+    let versions = last_removed
+        .map_or(Kept::NOTHING, |path| Kept::fetch(context, &context.client(), (Space::Variables(namespace), &path)));
     // Other writers may have taken the room meanwhile.
     let has_gap = |version| {
-        undo::preview(context, (namespace, tree.prefix()), version).is_some_and(|it| !it.incomplete.is_empty())
+        undo::preview(context, (Space::Variables(namespace), tree.prefix()), version)
+            .is_some_and(|it| !it.incomplete.is_empty())
     };
     let all_kept = history.as_ref().filter(|_| removed > 0).map(|history| history.fits && !has_gap(history.version));
     let versions = if all_kept == Some(false) { versions.in_part() } else { versions };

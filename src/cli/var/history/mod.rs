@@ -1,8 +1,9 @@
-//! The history of variables: `holdfast var history`, [`undo`], and the [`remarks`] on it that other commands make.
+//! `holdfast var history` and `kv history`, [`undo`], and the [`remarks`] on the history that other commands make.
 
-mod erase;
+pub(in crate::cli) mod erase;
 pub(in crate::cli) mod remarks;
-pub(super) mod undo;
+mod space;
+pub(in crate::cli) mod undo;
 pub(in crate::cli) mod words;
 
 use std::io::Write;
@@ -10,36 +11,39 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::args::HistoryArgs;
-use crate::cli::var::changes::command;
+use crate::cli::other_store::Other;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree};
-use crate::cli::var::{PAGE_ITEMS, path, query, time};
-use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
+use crate::cli::var::{PAGE_ITEMS, path, time};
+use crate::cli::{Context, Exit, Failure, diagnosis, output};
 use crate::client::{Client, Error};
 use crate::console::log_line;
 use crate::state::history::RESTORE_AUTHOR;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{
-    DeletedVariable, HistoryRequest, VariableHistory, VariableVersion, VersionRequest,
+    DeletedListResponse, DeletedVariable, HistoryRequest, HistoryResponse, VariableHistory, VariableVersion,
+    VersionRequest,
 };
 use crate::wire::methods::{self};
 
+pub(in crate::cli) use self::space::Space;
 use self::words::{ago, who};
 
 /// Runs `var history`.
 pub(super) fn run(context: &Context, out: &mut dyn Write, args: &HistoryArgs) -> Result<Exit, Failure> {
     let (namespace, typed) = (&args.namespace, args.path.as_deref().unwrap_or_default());
+    let space = Space::Variables(namespace);
     if args.deleted {
-        list_deleted(context, out, namespace, typed)
+        list_deleted(context, out, space, &Tree::parse(typed, |_| Ok(false))?)
     } else if args.path.is_none() {
         let or = if args.erase { "" } else { ", or list the removed variables with --deleted" };
         Err(Failure::Usage(format!("PATH is missing: give the path of a variable{or}")))
     } else if args.recursive {
-        erase::tree(context, out, namespace, typed, args.yes)
+        erase::tree(context, out, space, &erase::tree_of(namespace, typed)?, args.yes)
     } else if args.erase {
-        erase::one(context, out, namespace, &one_path(context, namespace, typed)?)
+        erase::one(context, out, space, &one_path(context, namespace, typed)?)
     } else {
-        show(context, out, namespace, &one_path(context, namespace, typed)?)
+        show(context, out, space, &one_path(context, namespace, typed)?)
     }
 }
 
@@ -54,15 +58,20 @@ fn one_path(context: &Context, namespace: &str, typed: &str) -> Result<String, F
     Ok(path::resolve(context, namespace, typed))
 }
 
-/// Reads a variable's history. A brief one has no names of items, so the server decrypts nothing for it.
-fn fetch(
+/// Reads the history at a path. A brief one does not say what has changed, so the server decrypts nothing for it.
+pub(in crate::cli) fn fetch(
     context: &Context,
     client: &Client,
-    (namespace, path): (&str, &str),
+    (space, path): (Space<'_>, &str),
     brief: bool,
 ) -> Result<VariableHistory, Error> {
-    let request = HistoryRequest { path: path.to_owned(), brief, query: query(context, namespace) };
-    Ok(client.invoke(methods::VariableHistory, &request)?.history)
+    let request = HistoryRequest { path: path.to_owned(), brief, query: space.query(context, "") };
+    let reply: HistoryResponse = client.call(space.method(methods::VariableHistory, methods::KvHistory), &request)?;
+    Ok(reply.history)
+}
+
+fn deleted_page(client: &Client, space: Space<'_>, request: &GenericRequest) -> Result<DeletedListResponse, Error> {
+    client.call(space.method(methods::VariablesDeleted, methods::KvDeleted), request)
 }
 
 /// Reads one version with its items.
@@ -75,20 +84,21 @@ pub(super) fn read_version(
     (namespace, path): (&str, &str),
     version: u64,
 ) -> Result<Variable, Failure> {
-    let request = VersionRequest { path: path.to_owned(), version, query: query(context, namespace) };
+    let space = Space::Variables(namespace);
+    let request = VersionRequest { path: path.to_owned(), version, query: space.query(context, "") };
     let reply = client.invoke(methods::VariableVersion, &request)?;
     let Some(var) = reply.data else {
-        return Err(no_version(&fetch(context, client, (namespace, path), true)?, version));
+        return Err(no_version(space, &fetch(context, client, (space, path), true)?, version));
     };
     Ok(var)
 }
 
-/// Returns the error for a version that has no items to read.
-fn no_version(history: &VariableHistory, version: u64) -> Failure {
+/// Returns the error for a version that has nothing to read.
+pub(in crate::cli) fn no_version(space: Space<'_>, history: &VariableHistory, version: u64) -> Failure {
     let is_removal = history.versions.iter().any(|one| one.version == version && words::is_removal(one));
-    let (path, see) = (&history.path, command("history", &history.namespace, &history.path));
+    let (path, see) = (&history.path, space.command("history", &history.path));
     Failure::Other(if is_removal {
-        format!("version {version} of {path:?} is its removal, and has no items; see {see}")
+        format!("version {version} of {path:?} is its removal, and has no {}; see {see}", space.pick("items", "value"))
     } else if let Some(VariableVersion { version: before, .. }) = version_before(history, version) {
         format!("{version} is no version of {path:?}; the last version before that index is {before}; see {see}")
     } else if history.off.is_empty() {
@@ -106,44 +116,50 @@ fn version_before(history: &VariableHistory, index: u64) -> Option<&VariableVers
     (index <= newest && history.off.is_empty() && !words::is_removal(before)).then_some(before)
 }
 
-/// Returns a prefix for the variables below a path, if the caller can bring back one of them.
-fn deleted_tree(context: &Context, namespace: &str, path: &str) -> Option<String> {
+/// Returns a prefix for the paths below a path, if the caller can bring back one of them.
+fn deleted_tree(context: &Context, space: Space<'_>, path: &str) -> Option<String> {
     let prefix = format!("{}/", path.trim_end_matches('*').trim_end_matches('/'));
-    let query = QueryOptions { prefix: prefix.clone(), per_page: 1, ..query(context, namespace) };
-    let page = context.client().invoke(methods::VariablesDeleted, &GenericRequest { query }).ok()?;
+    let query = QueryOptions { per_page: 1, ..space.query(context, &prefix) };
+    let page = deleted_page(&context.client(), space, &GenericRequest { query }).ok()?;
     (!page.deleted.is_empty()).then_some(prefix)
 }
 
 /// Returns the error for a path of which the servers know no version.
-fn no_history(context: &Context, history: &VariableHistory) -> Failure {
-    let VariableHistory { namespace, path, off, .. } = history;
-    namespace::warn_if_unknown(context, namespace);
-    let keys = || crate::cli::other_store::Other::Keys.with_name(context, path, "get");
+fn no_history(context: &Context, space: Space<'_>, history: &VariableHistory) -> Failure {
+    let (VariableHistory { path, off, .. }, noun) = (history, space.noun());
+    space.warn_if_unknown(context);
     Failure::Other(if history.modify_index > 0 {
-        format!("{path:?} has no items, and no earlier version is kept")
-    } else if let Some(prefix) = deleted_tree(context, namespace, path) {
-        let see = command("history --deleted", namespace, &prefix);
-        format!("there is no variable {path:?}, but there are removed variables below it; see {see}")
-    } else if keys().is_some() {
-        format!("there is no variable {path:?}; one of Consul's keys has that name, but keys have no history")
+        let what = space.pick("has no items", "was last written under a session, which makes no version");
+        format!("{path:?} {what}, and no earlier version is kept")
+    } else if let Some(prefix) = deleted_tree(context, space, path) {
+        let see = space.command("history --deleted", &prefix);
+        format!("there is no {noun} {path:?}, but there are removed {noun}s below it; see {see}")
+    } else if let Some(hint) = space.pick(Other::Keys, Other::Variables).with_name(context, path, "history") {
+        format!("there is no {noun} {path:?}; {hint}")
     } else if off.is_empty() {
-        let see = command("history --deleted", namespace, "");
-        format!("there is no variable {path:?}, and no version of one is kept; see {see}")
+        let see = space.command("history --deleted", "");
+        format!("there is no {noun} {path:?}, and no version of one is kept; see {see}")
     } else {
-        format!("there is no variable {path:?}, and no version of one is kept; {}", output::clean(off))
+        format!("there is no {noun} {path:?}, and no version of one is kept; {}", output::clean(off))
     })
 }
 
-fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
-    let history = fetch(context, &context.client(), (namespace, path), false)?;
+pub(in crate::cli) fn show(
+    context: &Context,
+    out: &mut dyn Write,
+    space: Space<'_>,
+    path: &str,
+) -> Result<Exit, Failure> {
+    let history = fetch(context, &context.client(), (space, path), false)?;
     if history.versions.is_empty() {
-        return Err(no_history(context, &history));
+        return Err(no_history(context, space, &history));
     }
     if context.json {
         output::json(out, &to_json(&history))?;
         return Ok(Exit::Done);
     }
-    let row = |one: &VariableVersion| [one.version.to_string(), ago(one.time), who(&one.author), words::change(one)];
+    let row =
+        |one: &VariableVersion| [one.version.to_string(), ago(one.time), who(&one.author), words::change(space, one)];
     let mut rows = Vec::from_iter(history.versions.iter().map(row));
     if history.restored > 0 {
         let change = "the versions below come from the snapshot; later ones are missing";
@@ -156,9 +172,12 @@ fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> 
         log_line(&format!("warning: {}", output::clean(&history.off)));
     }
     if !history.may_read {
-        log_line("the changed items are not named, because the token lacks the capability \"history\" on this path");
+        let what = space.pick("the changed items are not named", "the changes are not shown");
+        log_line(&format!("{what}, because the token lacks the capability \"history\" on this path"));
+    } else if history.held {
+        log_line("a session holds this key, and its writes make no versions");
     } else if context.shows_progress && history.versions.len() > 1 && !ends_with_restore(&history) {
-        log_line(&format!("to revert the last change, run {}", command("undo", namespace, path)));
+        log_line(&format!("to revert the last change, run {}", space.command("undo", path)));
     }
     Ok(Exit::Done)
 }
@@ -188,13 +207,17 @@ fn known(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, typed: &str) -> Result<Exit, Failure> {
+pub(in crate::cli) fn list_deleted(
+    context: &Context,
+    out: &mut dyn Write,
+    space: Space<'_>,
+    tree: &Tree,
+) -> Result<Exit, Failure> {
     let (client, mut all) = (context.client(), Vec::new());
-    let tree = Tree::parse(typed, |_| Ok(false))?;
-    let query = QueryOptions { prefix: tree.prefix().to_owned(), per_page: PAGE_ITEMS, ..query(context, namespace) };
+    let query = QueryOptions { per_page: PAGE_ITEMS, ..space.query(context, tree.prefix()) };
     let mut request = GenericRequest { query };
     loop {
-        let page = client.invoke(methods::VariablesDeleted, &request)?;
+        let page = deleted_page(&client, space, &request)?;
         all.extend(page.deleted.into_iter().filter(|one| tree.contains(&one.path)));
         if page.meta.next_token.is_empty() {
             break;
@@ -206,7 +229,7 @@ fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, typed: 
     }
     if all.is_empty() {
         diagnosis::warn_if_anonymous(context);
-        namespace::warn_if_unknown(context, namespace);
+        space.warn_if_unknown(context);
         if !diagnosis::may_do_anything(context) {
             log_line("only paths on which the token has the capability \"history\" are listed");
         }
@@ -217,6 +240,11 @@ fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, typed: 
             "who": known(&one.author),
         })
     };
+    if space == Space::Keys {
+        return context.print_list(out, &all, to_json, ["Key", "Version", "When", "Who"], |one| {
+            [output::clean(&one.path), one.version.to_string(), ago(one.time), who(&one.author)]
+        });
+    }
     context.print_list(out, &all, to_json, ["Namespace", "Path", "Version", "When", "Who"], |one| {
         let (namespace, path) = (output::clean(&one.namespace), output::clean(&one.path));
         [namespace, path, one.version.to_string(), ago(one.time), who(&one.author)]

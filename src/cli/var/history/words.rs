@@ -5,6 +5,8 @@ use crate::cli::var::dropped::listed;
 use crate::edge::sys::clock;
 use crate::wire::body::var::history::{CHANGED, DELETED, VariableVersion};
 
+use super::Space;
+
 /// Returns the age of a time in nanoseconds since the Unix epoch, as in "2 min ago".
 pub(in crate::cli) fn ago(unix_nanos: i64) -> String {
     if unix_nanos == 0 {
@@ -39,9 +41,9 @@ pub(super) fn is_repetition(version: &VariableVersion) -> bool {
 }
 
 /// Returns the text of the column "Change".
-pub(super) fn change(version: &VariableVersion) -> String {
+pub(super) fn change(space: Space<'_>, version: &VariableVersion) -> String {
     if is_repetition(version) {
-        return "wrote the same items".to_owned();
+        return space.pick("wrote the same items", "wrote the same value").to_owned();
     }
     if version.change != CHANGED || !version.compared {
         return output::clean(&version.change);

@@ -19,8 +19,9 @@ use crate::wire::body::var::{
 };
 use crate::wire::class::client::display_text;
 use crate::wire::class::without_position;
-use crate::wire::methods::{self, Unary};
+use crate::wire::methods::{self, RpcMethod, Unary};
 use crate::wire::msgpack::Msg;
+use crate::wire_structs;
 
 /// Maximum number of calls in flight, each on a connection of its own. Servers accept 100 from one address by default.
 const CALLS_IN_FLIGHT: usize = 16;
@@ -33,23 +34,39 @@ pub(in crate::cli::var) const RETRY_DELAYS: Delays = Duration::from_millis(10)..
 
 /// A client for calls that are safe to repeat.
 pub(in crate::cli::var) struct Calls<'a> {
-    context: &'a Context,
+    pub(super) context: &'a Context,
     client: Client,
     /// Whether a call has succeeded. Until then, an unreachable server is reported at once.
     has_connected: AtomicBool,
     /// Whether writes are refused in a namespace that is not in use.
     pub(super) checks_namespace: bool,
+    /// The index to which the writes return, if they are an undo.
+    pub(super) undo_to: Option<u64>,
+}
+
+wire_structs! {
+    /// A transaction that is part of an undo.
+    pub struct UndoTxn {
+        /// The index to which it returns.
+        index: u64 = "UndoTo",
+        ..txn: TxnRequest,
+    }
 }
 
 impl<'a> Calls<'a> {
     pub(in crate::cli::var) fn new(context: &'a Context) -> Calls<'a> {
         let client = Client::new(Settings { waits_for_leader: true, ..context.settings.clone() });
-        Calls { context, client, has_connected: AtomicBool::new(false), checks_namespace: false }
+        Calls { context, client, has_connected: AtomicBool::new(false), checks_namespace: false, undo_to: None }
     }
 
     /// Makes a call, and repeats it for up to `--timeout` after a failure that is not a refusal.
-    pub(super) fn invoke<M: Unary>(&self, method: M, request: &M::Request) -> Result<M::Reply, Error> {
-        let attempt = || self.client.invoke(method, request);
+    pub(super) fn invoke<M: Unary>(&self, _: M, request: &M::Request) -> Result<M::Reply, Error> {
+        self.call(M::NAME, request)
+    }
+
+    /// Like [`Calls::invoke`], by the method's name.
+    pub(super) fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
+        let attempt = || self.client.call::<Q, R>(method, request);
         match attempt() {
             Err(error) if self.has_connected.load(Ordering::Relaxed) => {
                 Pauses::new(RETRY_DELAYS).repeat(error, Instant::now() + self.context.settings.timeout, attempt)
@@ -159,7 +176,11 @@ impl<'a> Calls<'a> {
             }
             let write = write(self.context, DEFAULT_NAMESPACE);
             let request = TxnRequest { ops, check_namespace: self.checks_namespace, write };
-            let reply = match (self.invoke(methods::VariablesTxn, &request), request.ops.as_slice()) {
+            let reply = match self.undo_to {
+                Some(index) => self.call(methods::VariablesTxn::NAME, &UndoTxn { index, txn: request.clone() }),
+                None => self.invoke(methods::VariablesTxn, &request),
+            };
+            let reply = match (reply, request.ops.as_slice()) {
                 (Ok(reply), _) => reply,
                 (Err(error), [TxnOp { var: Some(var), .. }]) => {
                     return Err(located(error, "changing", &var.namespace, &var.path));

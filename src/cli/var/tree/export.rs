@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde_json::json;
 
+use crate::api::var::encryption::VariableCipher;
 use crate::cli::args::ExportArgs;
 use crate::cli::export_stream;
 use crate::cli::input;
@@ -80,10 +81,7 @@ impl Output<'_> {
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &ExportArgs) -> Result<Exit, Failure> {
     let namespace = if args.namespace.is_empty() { DEFAULT_NAMESPACE } else { &args.namespace };
     let name = args.out.as_deref().filter(|name| name.as_os_str() != "-");
-    let real = |file: Option<&Path>| file?.canonicalize().ok();
-    if real(name).is_some_and(|name| real(args.snapshot.as_deref()) == Some(name)) {
-        return Err(Failure::Usage("--out would replace the snapshot: name another file".to_owned()));
-    }
+    check_output(name, args.snapshot.as_deref())?;
     let file = name.map(PrivateFile::create).transpose()?;
     // The line of progress would mix with an export on the terminal.
     let progress = (file.is_some() || !context.is_terminal).then(|| Progress::new(context, "Exporting"));
@@ -167,8 +165,22 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
     Ok(tree)
 }
 
-fn from_snapshot(to: &mut Output<'_>, file: &Path, namespace: &str, args: &ExportArgs) -> Result<Tree, Failure> {
-    let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
+/// Refuses an `--out` that names the snapshot.
+pub(in crate::cli) fn check_output(name: Option<&Path>, snapshot: Option<&Path>) -> Result<(), Failure> {
+    let real = |file: Option<&Path>| file?.canonicalize().ok();
+    match real(name).is_some_and(|name| real(snapshot) == Some(name)) {
+        true => Err(Failure::Usage("--out would replace the snapshot: name another file".to_owned())),
+        false => Ok(()),
+    }
+}
+
+/// Reads a snapshot, and finds the keys that decrypt its values.
+pub(in crate::cli) fn open_snapshot(
+    file: &Path,
+    keyring: Option<&Path>,
+    wrapping_key: Option<&Path>,
+) -> Result<(state::State, VariableCipher), Failure> {
+    let wrapping = wrapping_key.map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
     let wrong = |why: String| Failure::in_file(file, why);
     let (meta, state) = {
         let mut bytes = Vec::new();
@@ -176,8 +188,13 @@ fn from_snapshot(to: &mut Output<'_>, file: &Path, namespace: &str, args: &Expor
             .map_err(|error| wrong(error.to_string()))?;
         (meta, state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?)
     };
-    let keys = SnapshotKeys::find(&meta, args.keyring.as_deref(), &wrapping.unwrap_or_default());
-    let cipher = keys.and_then(|keys| keys.cipher()).map_err(Failure::Usage)?;
+    let keys = SnapshotKeys::find(&meta, keyring, &wrapping.unwrap_or_default());
+    Ok((state, keys.and_then(|keys| keys.cipher()).map_err(Failure::Usage)?))
+}
+
+fn from_snapshot(to: &mut Output<'_>, file: &Path, namespace: &str, args: &ExportArgs) -> Result<Tree, Failure> {
+    let (state, cipher) = open_snapshot(file, args.keyring.as_deref(), args.wrapping_key.as_deref())?;
+    let wrong = |why: String| Failure::in_file(file, why);
     let selected = || state.vars_from("", "").filter(|var| selects(namespace, &var.namespace));
     let tree = Tree::parse(&args.prefix, |prefix| Ok(selected().any(|var| var.path.starts_with(prefix))))?;
     let tree = Tree { is_exact: args.exact, ..tree };

@@ -14,6 +14,7 @@ use crate::cli::args::ImportArgs;
 use crate::cli::input::{self, Rereadable};
 use crate::cli::progress::Progress;
 use crate::cli::var::dropped;
+use crate::cli::var::history::Space;
 use crate::cli::var::history::remarks::stat;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
@@ -193,7 +194,7 @@ impl Import<'_> {
             let writes: Vec<_> = records.iter().zip(&mut plans).filter(|(_, plan)| is_write(plan.0)).collect();
             let ops: Vec<TxnOp> = writes.iter().map(|(record, plan)| check_and_set(record, plan.1)).collect();
             if let Some((first, _)) = writes.first().filter(|_| self.written.is_empty()) {
-                let history = stat(self.context, &first.namespace, &first.path);
+                let history = stat(self.context, Space::Variables(&first.namespace), &first.path);
                 self.version = history.filter(|history| history.off.is_empty()).map(|history| history.version);
                 if let Some(version) = self.version {
                     let command = format!("\"holdfast var undo --recursive --version {version} TREE\"");
@@ -232,9 +233,9 @@ impl Import<'_> {
     fn ways_back(&self) -> String {
         let trees = self.written.iter().flat_map(|(namespace, trees)| trees.iter().map(move |tree| (namespace, tree)));
         let lines = trees.filter_map(|(namespace, tree)| {
-            let past = undo::preview(self.context, (namespace, tree), self.version?)?;
+            let past = undo::preview(self.context, (Space::Variables(namespace), tree), self.version?)?;
             let what = if past.incomplete.is_empty() { "" } else { ", as far as the history has had room" };
-            let command = undo::command_for(namespace, tree, past.version);
+            let command = undo::command_for(Space::Variables(namespace), tree, past.version);
             let line = format!("\nTo undo this and all later writes to its tree{what}, run {command}");
             (past.variables.first()?.action != DENIED).then_some(line)
         });

@@ -2,11 +2,12 @@
 //! `var purge --recursive` shares with them. All but the undo hold one page of variables at a time.
 
 pub(super) mod calls;
-pub(super) mod export;
+pub(in crate::cli) mod export;
 mod format;
 pub(super) mod import;
+mod key_writes;
 pub(super) mod report;
-pub(super) mod undo;
+pub(in crate::cli) mod undo;
 
 use crate::api::history::tree::is_in_tree;
 use crate::cli::var::path;
@@ -17,14 +18,20 @@ pub(super) const ALL_NAMESPACES: &str = "*";
 
 /// A path and the paths below it: `app` contains `app` and `app/db`, but not `apple`. `app/` does not contain `app`.
 #[derive(Debug)]
-pub(super) struct Tree {
+pub(in crate::cli) struct Tree {
     /// The text that every path in the tree begins with. Empty for all variables.
     prefix: String,
     /// Whether the tree is only the variable whose path is the prefix.
     is_exact: bool,
+    /// Whether the tree is one of Consul's keys, and so has all that begin with the prefix.
+    has_keys: bool,
 }
 
 impl Tree {
+    pub(in crate::cli) fn of_keys(prefix: String) -> Tree {
+        Tree { prefix, is_exact: false, has_keys: true }
+    }
+
     /// Normalizes the prefix that a user typed, unless `has_any` finds variables under it exactly as typed.
     pub(super) fn parse(typed: &str, has_any: impl FnOnce(&str) -> Result<bool, Failure>) -> Result<Tree, Failure> {
         if typed.contains('*') {
@@ -37,11 +44,11 @@ impl Tree {
         if !prefix.is_empty() && prefix != typed && has_any(typed)? {
             typed.clone_into(&mut prefix);
         }
-        Ok(Tree { prefix, is_exact: false })
+        Ok(Tree { prefix, is_exact: false, has_keys: false })
     }
 
     fn is_folder(&self) -> bool {
-        self.prefix.is_empty() || self.prefix.ends_with('/')
+        self.has_keys || self.prefix.is_empty() || self.prefix.ends_with('/')
     }
 
     /// Returns the path of the variable at the top, if the tree has one, and the prefix of all paths below it.
@@ -54,7 +61,7 @@ impl Tree {
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {
-        if self.is_exact { path == self.prefix } else { is_in_tree(&self.prefix, path) }
+        if self.is_exact { path == self.prefix } else { self.has_keys || is_in_tree(&self.prefix, path) }
     }
 
     /// Describes the tree for a message, as in `below app/ in namespace web`.
@@ -62,6 +69,8 @@ impl Tree {
         let namespace =
             if namespace == ALL_NAMESPACES { "any namespace".to_owned() } else { format!("namespace {namespace}") };
         output::clean(&match self.prefix.as_str() {
+            "" if self.has_keys => "with any prefix".to_owned(),
+            prefix if self.has_keys => format!("with the prefix {prefix:?}"),
             "" => format!("in {namespace}"),
             prefix if self.is_exact => format!("at {prefix} in {namespace}"),
             prefix if self.is_folder() => format!("below {prefix} in {namespace}"),

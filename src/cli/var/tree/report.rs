@@ -27,7 +27,7 @@ impl<'a> Report<'a> {
         Report { progress, out, json: context.json, has_lines: false, written: Ok(()) }
     }
 
-    /// Names a variable, or a namespace if `path` is empty, with one word for its state.
+    /// Names a variable, or a namespace if `path` is empty, with one word for its state. A key has no namespace.
     /// `removed` has the names of the items that a replacement removes.
     pub(in crate::cli::var) fn line(&mut self, state: &str, namespace: &str, path: &str, removed: &[String]) {
         let text = if self.json {
@@ -40,7 +40,8 @@ impl<'a> Report<'a> {
         } else {
             let path = if path.is_empty() { "(namespace)" } else { path };
             let loss = dropped::phrase(removed).map(|items| format!(" (the file lacks {items})")).unwrap_or_default();
-            format!("{state:<8} {} {}{loss}\n", output::clean(namespace), output::clean(path))
+            let gap = if namespace.is_empty() { "" } else { " " };
+            format!("{state:<8} {}{gap}{}{loss}\n", output::clean(namespace), output::clean(path))
         };
         self.has_lines = true;
         self.print(&text);

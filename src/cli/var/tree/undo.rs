@@ -1,27 +1,31 @@
-//! `holdfast var undo --recursive`: returns a tree of variables to what it was at a point in time.
+//! `holdfast var undo --recursive` and `kv undo --recursive`: return a tree to what it was at a point in time.
 //!
-//! The command reads all earlier items before its first write, because its own writes may push them out of the history.
+//! The command reads all earlier values before its first write, because its own writes may push them out of the history.
 //! They are at most as large as the history.
 
 use std::io::Write;
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::cli::args::UndoArgs;
+use crate::cli::kv::operation;
 use crate::cli::progress::Progress;
-use crate::cli::var::changes::command;
+use crate::cli::var::history::Space;
 use crate::cli::var::history::remarks::stat;
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
-use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
-use crate::cli::var::{DEFAULT_NAMESPACE, purge, query};
-use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
+use crate::cli::var::tree::{ALL_NAMESPACES, Tree, key_writes};
+use crate::cli::var::{DEFAULT_NAMESPACE, purge};
+use crate::cli::{Context, Exit, Failure, diagnosis, output};
 use crate::console::log_line;
+use crate::wire::body::kv::KvOperation;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::history::{
     DENIED, LAST_RUN, LOCKED, LOST, PastRequest, PastResponse, PastVariable, REMOVE, RESTORE, REVERT,
 };
 use crate::wire::body::var::{TxnOp, Variable};
+use crate::wire::entry::kv::KvVerb;
 use crate::wire::methods::{self};
 
 /// Number of writes between two steps of the progress.
@@ -47,8 +51,8 @@ const COUNTED: [(&str, &str); 9] = [
 ];
 
 /// Returns the command that returns a tree to a version.
-pub(in crate::cli::var) fn command_for(namespace: &str, prefix: &str, version: u64) -> String {
-    command(&format!("undo --recursive --version {version}"), namespace, if prefix.is_empty() { "/" } else { prefix })
+pub(in crate::cli) fn command_for(space: Space<'_>, prefix: &str, version: u64) -> String {
+    space.command(&format!("undo --recursive --version {version}"), if prefix.is_empty() { "/" } else { prefix })
 }
 
 /// Tells the way back before a run of `total` writes begins, if somebody at a terminal has time to interrupt it.
@@ -59,33 +63,57 @@ pub(in crate::cli::var) fn announce(report: &mut Report<'_>, total: u64, command
 }
 
 /// Returns the first variable that an undo would name, and whether the history is complete.
-pub(in crate::cli::var) fn preview(
+pub(in crate::cli) fn preview(
     context: &Context,
-    (namespace, tree): (&str, &str),
+    (space, tree): (Space<'_>, &str),
     version: u64,
 ) -> Option<PastResponse> {
-    let query = QueryOptions { prefix: tree.to_owned(), per_page: 1, ..query(context, namespace) };
-    context.client().invoke(methods::VariablesAt, &PastRequest { version, since: 0, query }).ok()
+    let query = QueryOptions { per_page: 1, ..space.query(context, tree) };
+    context
+        .client()
+        .call(space.method(methods::VariablesAt, methods::KvAt), &PastRequest { version, since: 0, query })
+        .ok()
 }
 
 /// Runs `var undo --recursive`.
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
     let (namespace, typed) = (args.target.namespace.as_str(), &args.target.path);
     let namespace = if namespace.is_empty() { DEFAULT_NAMESPACE } else { namespace };
-    let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
-    let (version, since) = match (args.version, args.since) {
-        _ if typed.trim().is_empty() => return usage("the path is empty; to undo a whole namespace, write /"),
-        _ if namespace == ALL_NAMESPACES => return usage("--recursive changes variables of one namespace: name it"),
-        (Some(version), _) => (version, 0),
-        (None, Some(since)) => (0, i64::try_from(since.as_nanos()).unwrap_or(i64::MAX).max(1)),
-        (None, None) => return usage("--recursive needs a point in time: give --since, as in 10m, or --version"),
-    };
-    let calls = Calls::new(context);
-    let tree = Tree::parse(typed, |prefix| calls.has_any(namespace, prefix))?;
-    let query = QueryOptions { prefix: tree.prefix.clone(), ..query(context, namespace) };
+    if typed.trim().is_empty() {
+        return Err(Failure::Usage("the path is empty; to undo a whole namespace, write /".to_owned()));
+    }
+    if namespace == ALL_NAMESPACES {
+        return Err(Failure::Usage("--recursive changes variables of one namespace: name it".to_owned()));
+    }
+    let point = point_in_time(args.version, args.since)?;
+    let tree = Tree::parse(typed, |prefix| Calls::new(context).has_any(namespace, prefix))?;
+    undo(context, out, (Space::Variables(namespace), &tree), point, args.yes)
+}
+
+/// Returns the request for the point in time that `--version` or `--since` names.
+pub(in crate::cli) fn point_in_time(version: Option<u64>, since: Option<Duration>) -> Result<PastRequest, Failure> {
+    let since = since.map(|since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX).max(1));
+    if version.is_none() && since.is_none() {
+        let text = "--recursive needs a point in time: give --since, as in 10m, or --version";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    Ok(PastRequest { version: version.unwrap_or(0), since: since.unwrap_or(0), ..PastRequest::default() })
+}
+
+/// Shows the plan that returns a tree to a point in time, asks unless `yes` is set, and carries it out.
+pub(in crate::cli) fn undo(
+    context: &Context,
+    out: &mut dyn Write,
+    (space, tree): (Space<'_>, &Tree),
+    point: PastRequest,
+    yes: bool,
+) -> Result<Exit, Failure> {
+    let (namespace, mut calls) = (space.namespace(), Calls::new(context));
     let PastResponse { version, incomplete, variables: mut plan, .. } =
-        read_plan(context, &calls, PastRequest { version, since, query })?;
-    let (place, repeat) = (tree.describe(namespace), command_for(namespace, &tree.prefix, version));
+        read_plan(context, &calls, space, PastRequest { query: space.query(context, &tree.prefix), ..point })?;
+    calls.undo_to = Some(version);
+    let (place, repeat) = (tree.describe(namespace), command_for(space, &tree.prefix, version));
+    let variables = |count| space.count(count);
 
     if !diagnosis::may_do_anything(context) {
         log_line("only paths on which the token has the capability \"history\" are undone");
@@ -102,14 +130,14 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
         report.remark(&format!("The point in time is version {version}; after an interruption, run {repeat}"));
         let [restore, revert, remove] = [RESTORE, REVERT, REMOVE].map(|action| count(&plan, action));
         let what = format!("{restore}, revert {revert} and remove {} {place}", variables(remove));
-        if !args.yes {
+        if !yes {
             report.progress.suspend(|| purge::confirm("Restore", &what, "changed"))?;
         }
     }
-    let before = (writes > 0).then(|| stat(context, namespace, &tree.prefix)).flatten().map(|history| history.version);
-    report.progress.begin_variables("Undoing", Some(writes as u64));
+    let before = (writes > 0).then(|| stat(context, space, &tree.prefix)).flatten().map(|history| history.version);
+    begin(&report.progress, space, "Undoing", Some(writes as u64));
     // The JSON output has not named the version yet.
-    write(&calls, namespace, &mut plan, &report)
+    write(&calls, (space, version), &mut plan, &report)
         .inspect_err(|_| report.progress.suspend(|| log_line(&format!("to go on, run {repeat}"))))?;
     for one in plan.iter().filter(|one| context.json || one.action == CHANGED) {
         report.line(&one.action, namespace, &one.path, &[]);
@@ -119,11 +147,13 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     let figures = counts.iter().enumerate().filter(|(nth, (_, count))| *nth < 3 || *count > 0);
     let figures = Vec::from_iter(figures.map(|(_, (name, count))| format!("{count} {}", name.replace('_', "-"))));
     let summary = match plan.is_empty() {
-        true => format!("No change since version {version} is known {place}"),
-        false => format!("Variables {place}, as of version {version}: {}", figures.join(", ")),
+        true => format!("No change since version {version} is known {}{place}", space.pick("", "to the keys ")),
+        false => {
+            format!("{} {place}, as of version {version}: {}", space.pick("Variables", "Keys"), figures.join(", "))
+        }
     };
     if let Some(before) = before {
-        report.remark(&format!("To take this back, run {}", command_for(namespace, &tree.prefix, before)));
+        report.remark(&format!("To take this back, run {}", command_for(space, &tree.prefix, before)));
     }
     let more = [
         ("version", Value::from(version)),
@@ -132,11 +162,15 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     ];
     report.end(&summary, &Vec::from_iter(counts.map(|(name, count)| (name, count.into())).into_iter().chain(more)))?;
     if plan.is_empty() {
-        namespace::warn_if_unknown(context, namespace);
+        space.warn_if_unknown(context);
     }
     let why = match [DENIED, CHANGED, LOCKED].map(|state| count(&plan, state)) {
         _ if !incomplete.is_empty() => {
-            let kept = if count(&plan, KEPT) > 0 { "; purge those of the kept variables that are new" } else { "" };
+            let advice = space.pick(
+                "; purge those of the kept variables that are new",
+                "; delete those of the kept keys that are new",
+            );
+            let kept = if count(&plan, KEPT) > 0 { advice } else { "" };
             let rest = "unless an earlier run has restored the rest, a snapshot may have it";
             format!("{}; {rest} (see \"Back up\" in holdfast-cluster(7)){kept}", output::clean(&incomplete))
         }
@@ -148,15 +182,28 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     Err(Failure::Other(format!("the undo is incomplete: {why}")))
 }
 
+fn begin(progress: &Progress, space: Space<'_>, step: &'static str, total: Option<u64>) {
+    if space == Space::Keys { progress.begin_keys(step, total) } else { progress.begin_variables(step, total) }
+}
+
 /// Reads all pages. If the history is incomplete, the plan removes nothing.
-fn read_plan(context: &Context, calls: &Calls<'_>, mut request: PastRequest) -> Result<PastResponse, Failure> {
+fn read_plan(
+    context: &Context,
+    calls: &Calls<'_>,
+    space: Space<'_>,
+    mut request: PastRequest,
+) -> Result<PastResponse, Failure> {
     let progress = Progress::new(context, "Reading the history");
-    progress.begin_variables("Reading the history", None);
+    begin(&progress, space, "Reading the history", None);
     let mut plan = PastResponse::default();
     loop {
-        let page = calls.invoke(methods::VariablesAt, &request)?;
+        let page: PastResponse = calls.call(space.method(methods::VariablesAt, methods::KvAt), &request)?;
         progress.add(page.variables.len());
-        (plan.version, plan.incomplete) = (page.version, page.incomplete);
+        plan.version = page.version;
+        // Only the first page has turned a time into a version, which may be uncertain.
+        if !page.incomplete.is_empty() {
+            plan.incomplete = page.incomplete;
+        }
         plan.variables.extend(page.variables);
         if page.meta.next_token.is_empty() {
             break;
@@ -168,7 +215,7 @@ fn read_plan(context: &Context, calls: &Calls<'_>, mut request: PastRequest) -> 
     }
     let lost = count(&plan.variables, LOST);
     if lost > 0 && plan.incomplete.is_empty() {
-        plan.incomplete = format!("that version of {} is no longer kept", variables(lost));
+        plan.incomplete = format!("that version of {} is no longer kept", space.count(lost));
     }
     if !plan.incomplete.is_empty() {
         plan.variables.iter_mut().filter(|one| one.action == REMOVE).for_each(|one| KEPT.clone_into(&mut one.action));
@@ -185,30 +232,51 @@ fn is_write(one: &PastVariable) -> bool {
 }
 
 /// Makes the plan's writes, and marks those that conflict.
-fn write(calls: &Calls<'_>, namespace: &str, plan: &mut [PastVariable], report: &Report<'_>) -> Result<(), Failure> {
+fn write(
+    calls: &Calls<'_>,
+    (space, version): (Space<'_>, u64),
+    plan: &mut [PastVariable],
+    report: &Report<'_>,
+) -> Result<(), Failure> {
     let mut writes = Vec::from_iter(plan.iter_mut().filter(|one| is_write(one)));
     // Removals make room for the rest, and a later run may find the history too incomplete to make them.
     writes.sort_by_key(|one| one.action != REMOVE);
     for window in writes.chunks_mut(WINDOW_WRITES) {
-        let ops = window.iter_mut().map(|one| {
-            let op = if one.action == REMOVE { "delete-cas" } else { "cas" }.to_owned();
-            let (namespace, path, items) = (namespace.to_owned(), one.path.clone(), one.items.take());
-            let var = Variable { namespace, path, modify_index: one.modify_index, items, ..Variable::default() };
-            TxnOp { op, var: Some(var), fence: 0 }
-        });
-        let ops = Vec::from_iter(ops);
-        for ((one, op), conflict) in window.iter_mut().zip(&ops).zip(calls.apply(&ops)?) {
-            let Some(there) = conflict else { continue };
-            // An attempt whose reply was lost may have made the write.
-            let is_done = match op.var.as_ref().and_then(|var| var.items.as_ref()) {
-                Some(items) => there.items.as_ref() == Some(items),
-                None => there.modify_index == 0 && calls.read(namespace, &one.path)?.is_none(),
-            };
-            if !is_done {
-                CHANGED.clone_into(&mut one.action);
-            }
+        let are_done = match space {
+            Space::Variables(namespace) => write_variables(calls, namespace, window)?,
+            Space::Keys => key_writes::apply(calls, version, window.iter_mut().map(|one| key_write(one)).collect())?,
+        };
+        for (one, _) in window.iter_mut().zip(are_done).filter(|(_, is_done)| !is_done) {
+            CHANGED.clone_into(&mut one.action);
         }
         report.progress.add(window.len());
     }
     Ok(())
+}
+
+/// Returns the check-and-set for a key. A session that takes the key changes its index, so no held key is written.
+fn key_write(one: &mut PastVariable) -> KvOperation {
+    let verb = if one.action == REMOVE { KvVerb::DeleteCas } else { KvVerb::Cas };
+    let value = std::mem::take(&mut one.value);
+    KvOperation { value, flags: one.flags, ..operation(verb, &one.path, Some(one.modify_index)) }
+}
+
+/// Returns for each write whether the variable is now as it wants.
+fn write_variables(calls: &Calls<'_>, namespace: &str, writes: &mut [&mut PastVariable]) -> Result<Vec<bool>, Failure> {
+    let ops = writes.iter_mut().map(|one| {
+        let op = if one.action == REMOVE { "delete-cas" } else { "cas" }.to_owned();
+        let (namespace, path, items) = (namespace.to_owned(), one.path.clone(), one.items.take());
+        let var = Variable { namespace, path, modify_index: one.modify_index, items, ..Variable::default() };
+        TxnOp { op, var: Some(var), fence: 0 }
+    });
+    let (ops, mut are_done) = (Vec::from_iter(ops), Vec::new());
+    for ((one, op), conflict) in writes.iter().zip(&ops).zip(calls.apply(&ops)?) {
+        // An attempt whose reply was lost may have made the write.
+        are_done.push(match (conflict, op.var.as_ref().and_then(|var| var.items.as_ref())) {
+            (None, _) => true,
+            (Some(there), Some(items)) => there.items.as_ref() == Some(items),
+            (Some(there), None) => there.modify_index == 0 && calls.read(namespace, &one.path)?.is_none(),
+        });
+    }
+    Ok(are_done)
 }

@@ -340,7 +340,7 @@ impl State {
                 self.acl.delete_tokens(at, accessor_ids, |token| token.is_expired(date))
             }
             Command::AclUpsertPolicies { policies } => self.acl.upsert_policies(at, policies),
-            Command::AclMigratePolicies => self.acl.migrate_policies(at.index),
+            Command::AclMigratePolicies => self.acl.migrate_policies(at.index, self.policy_rewrite()),
             Command::AclDeletePolicies { names } => self.acl.delete_policies(at, names),
             Command::AclUpsertRoles { roles } => self.acl.upsert_roles(at, roles),
             Command::AclWriteRoles { roles } => self.acl.write_roles(at, roles),

@@ -165,6 +165,9 @@ impl State {
         let mut state = State { index: Index(1), time_unix_nanos: unix_nanos, ..State::new() };
         state.acl.deletions.start(state.index);
         let at = EntryPosition { index: state.index, time_unix_nanos: unix_nanos, date_unix_nanos: unix_nanos };
+        if snapshot.migration_may_grant_history() {
+            state.begin_key_history(at);
+        }
         match state.take_over(at, snapshot, min_index, Scope::All, cluster).result {
             ApplyResult::Refused(why) => Err(why),
             _ => Ok(state),
@@ -205,7 +208,7 @@ impl State {
         }
         // In an entry of its own, the migration would pass for a change that was made after the rebuild.
         if !cluster.is_empty() && restored.has_policies() {
-            restored.acl.migrate_policies(index);
+            restored.acl.migrate_policies(index, self.policy_rewrite());
         }
         restored.follow_restore([&saved_keys, &*self], at, keeps_history);
         if !cluster.is_empty() {

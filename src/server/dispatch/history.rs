@@ -6,6 +6,7 @@ use crate::api::outcome::Finish;
 use crate::api::portions;
 use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::tasks::history::{Retention, Room};
 use crate::state::State;
 use crate::state::history::Store;
@@ -46,9 +47,16 @@ impl Server {
     }
 
     /// Whether every member knows the commands of the history of keys.
-    pub(super) fn supports_key_history(&self, state: &State) -> bool {
+    fn supports_key_history(&self, state: &State) -> bool {
         state.history(Store::Keys).records_losses()
             || self.peers.check_all_support(state, CommandTag::KvHistoryReseal as u64).is_ok()
+    }
+
+    /// Proposes to begin the history of keys, if that is possible and has not happened.
+    pub(super) fn begin_key_history(&mut self, state: &State) {
+        if !state.history(Store::Keys).records_losses() && self.supports_key_history(state) {
+            self.writes.propose_own(Command::KvHistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
+        }
     }
 
     /// Returns the limits for the task that removes versions, if this server may remove any.

@@ -46,6 +46,11 @@ impl Server {
         if has_history && !state.history(Store::Variables).records_losses() {
             self.writes.propose_own(Command::HistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
         }
+        // A restore migrates the policies of an older snapshot. They must not get the earlier values of keys.
+        let migrates = result.as_ref().is_ok_and(|it| it.newest_command < CommandTag::AclMigratePolicies as u64);
+        if migrates {
+            self.begin_key_history(&state);
+        }
         let (cipher, name) = (self.ctx.cipher.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
         let has_command = self.peers.check_all_support(&state, CommandTag::AclDeletionsRecord as u64).is_ok();

@@ -126,6 +126,9 @@ impl Server {
         if self.peers.check_all_support(state, CommandTag::AclMigratePolicies as u64).is_err() {
             return false;
         }
+        if state.migration_may_grant_history() {
+            self.begin_key_history(state);
+        }
         self.writes.propose_own(Command::AclMigratePolicies, OwnProposal::Other);
         state.has_policies()
     }

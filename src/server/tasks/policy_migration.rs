@@ -17,6 +17,10 @@ impl PolicyMigration {
     pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         let is_due = at.state.variables_cover_keys() && at.leads() && at.state.has_policies();
         if is_due && !std::mem::replace(&mut self.is_in_flight, true) {
+            if at.state.migration_may_grant_history() {
+                let begin = Command::KvHistoryTrim { bytes_max: u64::MAX };
+                actions.push_back(TaskAction::Propose(begin, WritePurpose::PolicyMigration));
+            }
             actions.push_back(TaskAction::Propose(Command::AclMigratePolicies, WritePurpose::PolicyMigration));
         }
     }

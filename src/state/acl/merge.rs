@@ -60,7 +60,7 @@ impl AclTables {
         self.deletions.join(&later.deletions);
         let policies = Changes::of(&self.policies, &later.policies, since);
         if later.is_migrated() {
-            self.migrate_policies(index);
+            self.migrate_policies(index, super::rules::with_key_rules);
             self.migration = later.migration.clone();
         }
         policies.removed.iter().for_each(|name| _ = self.policies.remove(index, name));

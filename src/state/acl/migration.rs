@@ -1,14 +1,18 @@
 //! Migrates the policies from the time when a `variables` block also covered Consul's keys.
 //!
 //! Until `AclMigratePolicies`, the state keeps that meaning. The command gives each policy the equivalent `keys` block.
+//!
+//! Where the history of keys has begun, that block lacks the capability `history`, which was meant for variables. The
+//! leader begins it first if a policy has that capability.
 
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::acl::rules::with_key_rules;
+use crate::state::acl::rules::{Rules, with_key_rules, with_key_rules_without_history};
 use crate::state::acl::tokens::{AclTables, changed};
 use crate::state::acl::{Policy, hashes};
 use crate::state::events::{self, Event};
+use crate::state::history::Store;
 use crate::state::section::{Section, tag};
 use crate::state::{Applied, State};
 use crate::wire::body::acl::AclPolicy;
@@ -24,10 +28,13 @@ pub(super) struct Migration {
     names: Arc<Vec<String>>,
 }
 
+/// Returns the migrated text of a policy, or `None` if it needs no change.
+type Rewrite = fn(&Rules) -> Option<String>;
+
 impl Policy {
     /// Returns this policy with the `keys` block that keeps its meaning, or `None` if it needs none.
-    fn migrated(&self, index: Index) -> Option<Arc<Policy>> {
-        let mut body = AclPolicy { rules: with_key_rules(&self.rules)?, modify_index: index.0, ..self.body.clone() };
+    fn migrated(&self, index: Index, rewrite: Rewrite) -> Option<Arc<Policy>> {
+        let mut body = AclPolicy { rules: rewrite(&self.rules)?, modify_index: index.0, ..self.body.clone() };
         body.hash = hashes::of_policy(&body);
         Some(Arc::new(Policy::new(body)))
     }
@@ -39,11 +46,11 @@ impl AclTables {
     }
 
     /// Applies `AclMigratePolicies`. A repetition changes nothing, because it would open keys to newer policies.
-    pub(in crate::state) fn migrate_policies(&mut self, index: Index) -> Applied {
+    pub(in crate::state) fn migrate_policies(&mut self, index: Index, rewrite: Rewrite) -> Applied {
         if self.is_migrated() {
             return Applied::default();
         }
-        let rewritten: Vec<_> = self.policies.rows().filter_map(|policy| policy.migrated(index)).collect();
+        let rewritten: Vec<_> = self.policies.rows().filter_map(|policy| policy.migrated(index, rewrite)).collect();
         let names = Arc::new(rewritten.iter().map(|policy| policy.body.name.clone()).collect());
         self.migration = Migration { index, names };
         let events = rewritten.iter().map(|policy| Event::of_policy(events::ACL_POLICY_UPSERTED, policy)).collect();
@@ -53,7 +60,7 @@ impl AclTables {
 
     /// Returns a policy of the `source` tables in the form in which it has the same meaning in these.
     pub(super) fn adopted(&self, source: &AclTables, policy: &Arc<Policy>, index: Index) -> Arc<Policy> {
-        let migrated = (self.is_migrated() && !source.is_migrated()).then(|| policy.migrated(index));
+        let migrated = (self.is_migrated() && !source.is_migrated()).then(|| policy.migrated(index, with_key_rules));
         migrated.flatten().unwrap_or_else(|| Arc::clone(policy))
     }
 }
@@ -62,6 +69,18 @@ impl State {
     /// Whether `variables` blocks still cover Consul's keys, because the policies have not been migrated.
     pub(crate) fn variables_cover_keys(&self) -> bool {
         !self.acl.is_migrated()
+    }
+
+    /// Whether a migration now might let a `variables` block grant the earlier values of keys.
+    pub(crate) fn migration_may_grant_history(&self) -> bool {
+        self.variables_cover_keys()
+            && !self.history(Store::Keys).records_losses()
+            && self.acl.policies.rows().any(|policy| policy.body.rules.contains("history"))
+    }
+
+    /// Returns the way in which this state migrates policies.
+    pub(in crate::state) fn policy_rewrite(&self) -> Rewrite {
+        if self.history(Store::Keys).records_losses() { with_key_rules_without_history } else { with_key_rules }
     }
 
     /// Returns the index of the migration, or of the last restore since, and the policies that were rewritten then.
@@ -85,7 +104,7 @@ pub(in crate::state) const SECTION: Section = Section {
     reconcile: |restored, current, restore| {
         restored.acl.migration.names = Arc::default();
         if current.acl.is_migrated() {
-            restored.acl.migrate_policies(restore.at.index);
+            restored.acl.migrate_policies(restore.at.index, current.policy_rewrite());
         }
     },
     on_restore: |_, _, _| {},

@@ -14,7 +14,7 @@ use crate::state::acl::permissions::CompiledPolicy;
 use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
-pub(crate) use self::rewriting::with_key_rules;
+pub(crate) use self::rewriting::{with_key_rules, with_key_rules_without_history};
 pub(crate) use crate::state::acl::permissions::published_by_rules;
 pub use crate::state::acl::permissions::{Acl, VarCapability};
 pub(crate) use crate::state::acl::permissions::{JobCapability, OperatorCapability};

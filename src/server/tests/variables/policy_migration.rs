@@ -73,6 +73,24 @@ fn stored_policies_keep_their_keys_and_newer_ones_get_none() {
 }
 
 #[test]
+fn the_history_of_variables_grants_none_of_keys_before_or_after_the_migration() {
+    let mut rig = leader();
+    let rules = r#"namespace "default" { variables { path "app/*" { capabilities = ["history"] } } }"#.to_owned();
+    let policy = crate::wire::body::acl::AclPolicy { name: "old".into(), rules, ..Default::default() };
+    rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
+    for is_migrated in [false, true] {
+        let state = rig.current_state.load_full();
+        let acl = Acl::of_stored(vec![state.policy("old").unwrap().rules.clone()], &state);
+        let allowed = [VarCapability::Read, VarCapability::History].map(|it| acl.allows_key("default", "app/a", it));
+        assert_eq!((allowed, state.variables_cover_keys()), ([true, false], !is_migrated));
+        assert!(acl.allows_variable("default", "app/a", VarCapability::History));
+        if !is_migrated {
+            learn_members(&mut rig);
+        }
+    }
+}
+
+#[test]
 fn the_first_policy_of_a_new_cluster_covers_no_keys() {
     let mut rig = leader();
     learn_members(&mut rig);

@@ -1,6 +1,6 @@
 //! Writes the `keys` blocks that keep the meaning which `variables` blocks had up to version 0.1.4.
 //!
-//! **Invariant:** the text that [`with_key_rules`] returns must never change, because every replica computes it when it
+//! **Invariant:** the texts that these functions return must never change, because every replica computes it when it
 //! applies the migration.
 
 use std::collections::BTreeSet;
@@ -16,14 +16,27 @@ const REWRITTEN: &str = "# Rewritten by holdfast 0.1.5 with the same meaning. Th
 
 /// Returns the text of a policy with a `keys` rule for each `variables` rule, or `None` if it lacks none.
 pub(crate) fn with_key_rules(rules: &Rules) -> Option<String> {
+    with_rules_for_keys(rules, NamedRule::clone)
+}
+
+/// Like [`with_key_rules`], but `history` becomes `read`, which is all that it has granted on keys.
+pub(crate) fn with_key_rules_without_history(rules: &Rules) -> Option<String> {
+    with_rules_for_keys(rules, |rule| {
+        let mut capabilities = Vec::from_iter(rule.capabilities.iter().filter(|word| *word != "history").cloned());
+        if capabilities.len() < rule.capabilities.len() && !capabilities.iter().any(|word| word == "read") {
+            capabilities.push("read".to_owned());
+        }
+        NamedRule { capabilities, ..rule.clone() }
+    })
+}
+
+fn with_rules_for_keys(rules: &Rules, for_keys: fn(&NamedRule) -> NamedRule) -> Option<String> {
     let of_keys = rules.namespaces.iter().flat_map(|block| block.keys.iter().flatten().map(|rule| entry(block, rule)));
     let present: BTreeSet<_> = of_keys.collect();
     let mut added = String::new();
     for block in &rules.namespaces {
-        added += &keys_block(
-            &block.name,
-            block.variables.iter().flatten().filter(|it| !present.contains(&entry(block, it))),
-        );
+        let wanted = Vec::from_iter(block.variables.iter().flatten().map(for_keys));
+        added += &keys_block(&block.name, wanted.iter().filter(|it| !present.contains(&entry(block, it))));
     }
     if added.is_empty() {
         return None;

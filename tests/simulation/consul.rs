@@ -32,6 +32,7 @@ fn all_is_well_in_odd_seeds() {
 fn each_checker_catches_its_mutant() {
     for (mutant, finding) in [
         (Mutant::KvLoseWrite, "not linearizable"),
+        (Mutant::KvLoseVersion, "the history of keys lacks"),
         (Mutant::KvStealLock, "two holders"),
         (Mutant::KvSingleTtl, "a session ended early"),
     ] {

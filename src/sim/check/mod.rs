@@ -98,6 +98,7 @@ pub(crate) fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<Strin
     let replay = rules::Replay::of(&steps);
     vars::check(&case, &replay, &mut violations);
     history::check(oracle, &steps, &mut violations);
+    kv::history::check(oracle, &steps, &mut violations);
     revocations::check(&case, oracle, &mut violations);
     locks::check(&case, &replay, &mut violations);
     stale::check(&case, &replay, &mut violations);

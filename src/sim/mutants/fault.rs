@@ -177,6 +177,8 @@ pub enum Mutant {
     LoseReencryption,
     /// A write to a Consul key is acknowledged but not made.
     KvLoseWrite,
+    /// A write to a Consul key makes no version.
+    KvLoseVersion,
     /// A Consul key is given to a session although another holds it.
     KvStealLock,
     /// A Consul session ends after its TTL instead of twice that.

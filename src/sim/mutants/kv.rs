@@ -13,6 +13,9 @@ use super::fault::Mutant;
 pub(super) fn proposals(cx: &mut SimContext, state: &State, proposals: &mut Vec<Proposal>) {
     let mut deletions = Vec::new();
     for Proposal { command, .. } in proposals.iter_mut() {
+        if matches!(command, Command::KvVersioned(_)) && cx.fault(Mutant::KvLoseVersion, 20) {
+            *command = command.inner().clone();
+        }
         match command.unversioned_mut() {
             Command::KvSessionCreate(spec) if cx.fault(Mutant::KvSingleTtl, 100) => spec.lifetime /= 2,
             Command::KvApply(op) if op.verb == KvVerb::Set && cx.fault(Mutant::KvLoseWrite, 50) => {

@@ -6,6 +6,7 @@ mod command;
 pub mod discovery;
 pub mod files;
 mod habits;
+mod history;
 mod import;
 mod keys;
 mod programs;

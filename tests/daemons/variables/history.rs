@@ -121,7 +121,7 @@ fn a_removed_variable_comes_back_until_its_history_is_erased() {
     assert!(var(&daemon, "history --erase app/db").ok().contains("snapshots"));
     assert_eq!(items(&daemon), json!({"k": "1"}));
     var(&daemon, &format!("get --version {first} app/db")).failed(1);
-    assert!(var(&daemon, "history --erase app/typo").ok().starts_with("Nothing was erased"));
+    assert!(var(&daemon, "history --erase app/typo").failed(1).contains("nothing was erased"));
 
     for path in ["app", "apple"] {
         write(&daemon, &format!("put {path} k=1"));

@@ -32,7 +32,7 @@ use holdfast::internal::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
 use holdfast::internal::wire::entry::guarded::Guarded;
-use holdfast::internal::wire::entry::history::Versioned;
+use holdfast::internal::wire::entry::history::{KvVersioned, Versioned};
 use holdfast::internal::wire::entry::key::{RecoveryRecord, RootKey};
 use holdfast::internal::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::internal::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -192,6 +192,7 @@ pub fn entries() -> Vec<Entry> {
     replaced_recovery_key(&mut log);
     protected_urls(&mut log);
     recorded_deletions(&mut log);
+    key_histories(&mut log);
     log.entries
 }
 
@@ -1386,6 +1387,60 @@ fn catalog_batches(log: &mut Log) {
     let registration = Box::new(add("batch", 258).registration.unwrap_or_default());
     log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
     log.push(Command::NodeDeregister { node_ids: names(&["id-of-batch"]) });
+}
+
+/// Makes versions of keys by every kind of write, removes them by room, age and request, re-encrypts one, restores them,
+/// and leaves a backlog.
+fn key_histories(log: &mut Log) {
+    let op = |verb, key: &str, flags| KvOp {
+        verb,
+        key: key.into(),
+        encrypted: (flags > 0).then(|| encrypted("key-next")),
+        flags,
+        session: "historic".into(),
+        ..KvOp::default()
+    };
+    let write = |command: Command, bytes: u64| {
+        let mut versioned = KvVersioned { command: Box::new(command), ..KvVersioned::default() };
+        (versioned.terms.author, versioned.terms.limits.versions) = ("token vault".into(), 3);
+        versioned.terms.limits.bytes = bytes;
+        Command::KvVersioned(versioned)
+    };
+    let set = |key: &str, flags| op(KvVerb::Set, key, flags);
+    log.push(Command::KvSessionCreate(KvSessionSpec {
+        id: "historic".into(),
+        lifetime: 600 * SECOND,
+        ..Default::default()
+    }));
+    log.push(Command::KvApply(set("quiet/a", 0)));
+    let number = log.push(write(Command::KvApply(set("quiet/a", 1)), 1 << 20)) - 1;
+    let ops = (1..6).flat_map(|flags| [set("busy/a", flags), set("busy/b", flags)]).collect();
+    log.push(write(Command::KvBatch { ops }, 1 << 20));
+    let ops = vec![set("taken", 1), set("quiet/a", 2), set("quiet/a", 3), set("erased", 1), set("plain", 9)];
+    log.push(write(Command::KvTransact { ops }, 1 << 20));
+    log.push(write(Command::KvApply(op(KvVerb::Lock, "taken", 2)), 1 << 20));
+    log.push(write(Command::KvDeleteTree { op: op(KvVerb::DeleteTree, "erase", 0), permitted: Vec::new() }, 0));
+    log.push(write(Command::KvApply(set("busy/c", 1)), 0));
+    let versions = number..log.state.api_index().0;
+    let item = |modify_index| ReencryptedVar {
+        namespace: "\u{1}kv".into(),
+        path: "quiet/a".into(),
+        modify_index,
+        encrypted: encrypted("key-history"),
+    };
+    log.push(Command::KvHistoryReseal { items: versions.map(item).collect() });
+    log.push(Command::KvHistoryTrim { bytes_max: 4_500 });
+    log.push(Command::KvHistoryErase { key: "erase".into(), is_prefix: true });
+    let saved = snapshot_bytes(&log.state);
+    log.push(Command::KvApply(set("plain", 10)));
+    log.push(write(Command::KvApply(set("quiet/a", 4)), 1 << 20));
+    let end = RestoreEnd { id: 123, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 123, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 123, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreOwn { end, min_index: 0 });
+    log.push(Command::KvHistoryExpire { bytes_max: 1 << 20, expired: log.state.date_unix_nanos() });
+    log.push(Command::KvTransact { ops: (0..258).map(|nth| set(&format!("t/{nth}"), 0)).collect() });
+    log.push(write(Command::KvApply(op(KvVerb::DeleteTree, "t/", 0)), 1 << 20));
 }
 
 /// Makes room in the largest directory, by a write and by the leader. An erase, a write without a version and a restore

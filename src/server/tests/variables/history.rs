@@ -1,5 +1,6 @@
 //! Tests of the history of variables, through the HTTP API of a whole server.
 
+mod keys;
 mod room;
 mod tree;
 

@@ -4,6 +4,7 @@
 //! The log gives the order of the writes, so linearizability needs no search. The checks of holders and sessions use what
 //! a client can know: the times of its requests and replies, and the TTL that it asked for.
 
+pub(super) mod history;
 mod model;
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::wire::msgpack::Msg;
 
 use super::*;
 
-fn query(token: &str, prefix: &str) -> QueryOptions {
+pub(super) fn query(token: &str, prefix: &str) -> QueryOptions {
     QueryOptions { auth_token: token.into(), prefix: prefix.into(), region: "global".into(), ..Default::default() }
 }
 
@@ -15,7 +15,7 @@ impl Api {
         self.rpc("Holdfast.VariablesHistoryStat", &GenericRequest { query: query(token, tree) })
     }
 
-    fn rpc<R: Msg>(&mut self, method: &str, request: &impl Msg) -> R {
+    pub(super) fn rpc<R: Msg>(&mut self, method: &str, request: &impl Msg) -> R {
         let conn = self.0.call(method, request);
         self.0.answer(conn).unwrap()
     }

@@ -271,7 +271,7 @@ impl State {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn apply_command(&mut self, at: EntryPosition, command: &Command) -> Applied {
         match command {
-            Command::Noop | Command::DigestMark => Applied::default(),
+            Command::Noop | Command::DigestMark | Command::Unassigned => Applied::default(),
             Command::Guarded(guarded) => self.apply_guarded(at, guarded),
 
             Command::NodeRegister { node } => self.nodes.register(at, &node.0),

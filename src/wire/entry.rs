@@ -714,6 +714,8 @@ commands! {
     /// From this entry on, the state records which policies, roles, tokens, auth methods and binding rules are deleted,
     /// and a later snapshot of a lost cluster brings none of them back. Proposed by the leader before a rebuild.
     117 "RestoreRequestType" AclDeletionsRecord,
+    /// Keeps this number free. Whoever takes it replaces this row, and its arm in `State::apply_command`.
+    118 "NoopRequestType" Unassigned,
     /// Like the write to keys that it carries, and records the changes in the history of keys.
     119 "KVSRequestType" KvVersioned(body: history::KvVersioned),
     /// Begins the history of keys, records a part of its backlog, and then makes room as [`Command::HistoryTrim`] does.

@@ -234,7 +234,7 @@ pub(super) fn catalog_bytes(body: &[u8], state: &State) -> u64 {
         return one_service_bytes(text_at(body, &["Name"]).unwrap_or_default(), state);
     }
     selection_bytes(body, state, SIZED_ROWS_MAX).unwrap_or_else(|| match view {
-        view::NODE_ENDPOINTS | view::ALIAS => 0,
+        view::NODE_ENDPOINTS | view::ALIAS | view::OWNER => 0,
         view::NODES | view::MEMBERS => settings_bytes(body, state),
         view::SERVICES => names_bytes(body, state),
         _ => u64::MAX,

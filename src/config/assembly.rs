@@ -46,6 +46,12 @@ pub(super) fn assemble(file: &str, values: &Values, overrides: &Overrides, host_
 }
 
 impl Config {
+    /// Returns the times of the zone's SOA record, whose bound fits.
+    pub(crate) fn soa_seconds(&self) -> [u32; 4] {
+        [self.dns_soa_refresh, self.dns_soa_retry, self.dns_soa_expire, self.dns_soa_min_ttl]
+            .map(|time| time.as_secs() as u32)
+    }
+
     /// Returns the configuration for the server's state machine and its handlers. It has the keys turned off that do not
     /// apply to the role or the engine, and lacks the node's services and checks, which the agent gets with its setup.
     pub(crate) fn for_state_machine(&self) -> Config {

@@ -29,6 +29,7 @@ use super::recursion::TIMEOUTS;
 use super::{CONSUL_VALUE_BYTES_MAX, Url, VARIABLE_BYTES_MAX};
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
+use crate::base::service::zone::{ANSWER_LIMIT_MAX, SOA_SECONDS_MAX};
 use crate::base::service::{CheckDefinition, Definition};
 
 pub use self::definition::{Halves, Key, Kind, OnReload, Unsupported, WhenUnset};
@@ -51,6 +52,7 @@ const fn millis(milliseconds: u64) -> Duration {
 const ZERO: Duration = Duration::ZERO;
 const DAY: Duration = secs(86_400);
 const YEAR: Duration = secs(365 * 86_400);
+const SOA_SPAN: Kind = Span(ZERO, secs(SOA_SECONDS_MAX));
 
 const ON: WhenUnset = Value("true");
 const OFF: WhenUnset = Value("false");
@@ -192,6 +194,20 @@ table! {
         pub(crate) dns_domain: String = ("dns.domain", Text, Value("\"consul\""), Restart, Agent, "DNSDomain");
         /// How long resolvers may keep a record, in whole seconds.
         pub(crate) dns_ttl: Duration = ("dns.ttl", Span(ZERO, DAY), Value("\"0s\""), Restart, Agent, "DNSTTL");
+        /// The most addresses in a DNS answer, or 0 for no limit. With 1, programs that sort addresses reach all instances.
+        pub(crate) dns_a_record_limit: usize =
+            ("dns.a_record_limit", Count(0, ANSWER_LIMIT_MAX), Value("0"), Restart, Agent, "DNSARecordLimit");
+        /// The most records in an answer over UDP to a client without EDNS, or 0 for as many as fit.
+        pub(crate) dns_udp_answer_limit: usize =
+            ("dns.udp_answer_limit", Count(0, ANSWER_LIMIT_MAX), Value("0"), Restart, Agent, "DNSUDPAnswerLimit");
+        /// The refresh time in the zone's SOA record.
+        pub(crate) dns_soa_refresh: Duration = ("dns.soa_refresh", SOA_SPAN, Value("\"1h\""), Restart, Agent);
+        /// The retry time in the zone's SOA record.
+        pub(crate) dns_soa_retry: Duration = ("dns.soa_retry", SOA_SPAN, Value("\"10m\""), Restart, Agent);
+        /// The expiry time in the zone's SOA record.
+        pub(crate) dns_soa_expire: Duration = ("dns.soa_expire", SOA_SPAN, Value("\"24h\""), Restart, Agent);
+        /// How long resolvers may remember that a name does not exist.
+        pub(crate) dns_soa_min_ttl: Duration = ("dns.soa_min_ttl", SOA_SPAN, Value("\"0s\""), Restart, Agent);
         /// Whether a partial DNS answer over UDP has the truncation flag.
         pub(crate) dns_truncates: bool = ("dns.truncate", Flag, OFF, Restart, Agent, "DNSTruncate");
         /// Whether DNS leaves out the instances that have a warning.

@@ -1,9 +1,10 @@
-//! Builds DNS responses. A negative one has TTL 0, so that no cache hides a service that has just appeared.
+//! Builds DNS responses. By default a negative one has TTL 0, so that no cache hides a service that has just appeared.
 //!
-//! Sizes are computed in advance, because the records that fit are chosen before they are shuffled.
+//! Each answer is a new random sample in a random order, as in Consul. A resolver asks for all of its clients, so a sample
+//! that depended on the asker or on this process would leave the other instances without traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use domain::base::iana::{Class, OptRcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, PushError};
@@ -23,16 +24,17 @@ use super::{Addresses, Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
 /// Sizes of the header, and of the fixed fields of a question, a record, SRV data and an OPT record.
 pub(super) const HEADER_BYTES: usize = 12;
 pub(super) const QUESTION_BYTES: usize = 4;
-const RECORD_BYTES: usize = 10;
+pub(super) const RECORD_BYTES: usize = 10;
 const SRV_BYTES: usize = 6;
 const OPT_BYTES: usize = 11;
 /// The largest offset that a compressed name can point to, and the pointer to the question's name.
 const POINTER_MAX: usize = 0x3fff;
-const ASKED: &[u8] = &pointer(HEADER_BYTES);
+pub(super) const ASKED: &[u8] = &pointer(HEADER_BYTES);
 /// Maximum length of a host name without its final dot, in bytes, and of a chain of CNAME records.
 const HOST_BYTES_MAX: usize = 253;
 const ALIASES_MAX: usize = 8;
-/// Maximum number of additional records for the host name in an SRV record.
+/// Maximum number of additional records for the host name in an SRV record. A name with more addresses gets none,
+/// because a client would take some for all.
 const GLUE_MAX: usize = 4;
 
 const fn pointer(offset: usize) -> [u8; 2] {
@@ -57,7 +59,7 @@ impl Aliases {
 }
 
 /// A record with its TTL. Its owner is already encoded, which saves the search for a name to point to.
-struct Record<'a, D>(&'a [u8], D, u32);
+pub(super) struct Record<'a, D>(pub(super) &'a [u8], pub(super) D, pub(super) u32);
 
 impl<D: ComposeRecordData> ComposeRecord for Record<'_, D> {
     fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
@@ -70,7 +72,7 @@ impl<D: ComposeRecordData> ComposeRecord for Record<'_, D> {
 }
 
 /// An A or AAAA record with its encoded owner and its TTL.
-struct AddressRecord<'a>(&'a [u8], IpAddr, u32);
+pub(super) struct AddressRecord<'a>(pub(super) &'a [u8], pub(super) IpAddr, pub(super) u32);
 
 impl ComposeRecord for AddressRecord<'_> {
     fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
@@ -81,40 +83,53 @@ impl ComposeRecord for AddressRecord<'_> {
     }
 }
 
-fn name(encoded: &[u8]) -> &Name<[u8]> {
+pub(super) fn name(encoded: &[u8]) -> &Name<[u8]> {
     Name::from_slice(encoded).expect("the zone's own names and checked host names have short labels")
 }
 
-fn is_host(host: &str) -> bool {
+pub(super) fn is_host(host: &str) -> bool {
     host.len() <= HOST_BYTES_MAX && host.split('.').all(|label| is_label(label.as_bytes())) && is_host_name(host)
 }
 
 /// Encodes a host name that [`is_host`] accepts.
-fn encode_host(host: &str) -> Vec<u8> {
+pub(super) fn encode_host(host: &str) -> Vec<u8> {
     host.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())).collect()
 }
 
-/// Returns the addresses that a host name has in the zone itself.
-fn addresses_of<'a>(host: &'a str, followed: &'a [FollowedHost]) -> impl Iterator<Item = IpAddr> + 'a {
-    let known = followed.iter().filter(move |it| it.host == host);
-    known.flat_map(|it| &it.addresses).filter_map(|address| address.parse().ok())
+/// Returns the meaning of a host name in the zone itself. `followed` is sorted.
+fn meaning_of<'a>(host: &str, followed: &'a [FollowedHost]) -> Option<&'a FollowedHost> {
+    followed.binary_search_by(|it| it.host.as_str().cmp(host)).ok().map(|nth| &followed[nth])
+}
+
+fn addresses_of(host: Option<&FollowedHost>) -> impl Iterator<Item = IpAddr> {
+    host.into_iter().flat_map(|it| &it.addresses).filter_map(|address| address.parse().ok())
 }
 
 /// Returns the addresses that go with an SRV record. They are few, so that the record fits into any response.
-fn glue<'a>(target: Target<'a>, followed: &'a [FollowedHost]) -> impl Iterator<Item = IpAddr> + 'a {
+fn glue(target: Target<'_>, followed: &[FollowedHost]) -> impl Iterator<Item = IpAddr> {
     let (own, host) = match target {
         Target::Address(address) => (Some(address), None),
-        Target::Host(host) => (None, Some(host)),
+        Target::Host(host) => (None, meaning_of(host, followed).filter(|it| it.addresses.len() <= GLUE_MAX)),
     };
-    own.into_iter().chain(host.into_iter().flat_map(move |host| addresses_of(host, followed)).take(GLUE_MAX))
+    own.into_iter().chain(addresses_of(host))
 }
 
-fn address_bytes(address: IpAddr) -> usize {
+pub(super) fn address_bytes(address: IpAddr) -> usize {
     if address.is_ipv4() { 4 } else { 16 }
 }
 
-fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
-    (1..items.len()).for_each(|nth| items.swap(nth, rng.below(nth as u64 + 1) as usize));
+/// Keeps at most `count` items, which are drawn at random and in a random order.
+fn draw<T>(items: &mut Vec<T>, count: usize, rng: &mut Rng) {
+    for nth in 0..count.min(items.len().saturating_sub(1)) {
+        let other = nth + rng.below((items.len() - nth) as u64) as usize;
+        items.swap(nth, other);
+    }
+    items.truncate(count);
+}
+
+/// Returns the most items that a configured limit allows.
+fn allowed_by(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
 }
 
 fn begin(asked: Header, code: OptRcode) -> MessageBuilder<Vec<u8>> {
@@ -136,16 +151,11 @@ pub(super) fn header_only(asked: Header, code: OptRcode) -> Vec<u8> {
 }
 
 impl Zone<'_> {
-    /// Returns the encoded `addr.DC.DOMAIN`, without the datacenter if its name cannot stand there.
-    fn address_suffix(self) -> Vec<u8> {
+    /// Returns `.DC.DOMAIN`, without the datacenter if its name cannot stand there.
+    pub(super) fn suffix(self) -> String {
         let label = self.datacenter.to_ascii_lowercase();
-        let mut suffix = b"\x04addr".to_vec();
-        if is_label(label.as_bytes()) && !["service", "addr", "node"].contains(&&*label) {
-            suffix.push(label.len() as u8);
-            suffix.extend(label.bytes());
-        }
-        suffix.extend(encode_host(self.domain));
-        suffix
+        let has_label = is_label(label.as_bytes()) && !["service", "addr", "node"].contains(&&*label);
+        if has_label { [".", &label, ".", self.domain].concat() } else { [".", self.domain].concat() }
     }
 
     /// Returns the encoded name of a label in the zone.
@@ -154,48 +164,16 @@ impl Zone<'_> {
     }
 
     fn soa(self, owner: &[u8]) -> impl ComposeRecord {
-        let [refresh, retry, expire, minimum] = [3600, 600, 86_400, 0].map(Ttl::from_secs);
+        let [refresh, retry, expire, minimum] = self.soa_seconds.map(Ttl::from_secs);
         let [server, mailbox] = ["ns", "hostmaster"].map(|label| name(&self.child(label)).to_vec());
-        Record(owner, Soa::new(server, mailbox, Serial(1), refresh, retry, expire, minimum), 0)
-    }
-
-    /// Keeps the items that `fitting` counts, and shuffles them. Returns whether some are left out.
-    ///
-    /// Rendezvous hashing gives each process its own subset. That is steady, because HAProxy would replace its servers
-    /// whenever the subset changed.
-    fn select<'t, T>(
-        self,
-        all: &mut Vec<T>,
-        place: impl Fn(&T) -> (Target<'t>, u16),
-        fitting: impl Fn(&[T]) -> usize,
-        rng: Option<&mut Rng>,
-    ) -> bool {
-        let is_partial = fitting(all) < all.len();
-        if is_partial {
-            let mix = |hash: u64, word: u64| Rng::from_seed(hash ^ word).next_u64();
-            let seed = self.process.bytes().map(u64::from).fold(0, mix);
-            all.sort_by_cached_key(|item| {
-                let (target, port) = place(item);
-                let bits: u128 = match target {
-                    Target::Address(IpAddr::V4(address)) => address.to_bits().into(),
-                    Target::Address(IpAddr::V6(address)) => address.to_bits(),
-                    Target::Host(host) => host.bytes().map(u64::from).fold(0, mix).into(),
-                };
-                [(bits >> 64) as u64, bits as u64, u64::from(port)].into_iter().fold(seed, mix)
-            });
-            all.truncate(fitting(all));
-        }
-        if let Some(rng) = rng {
-            shuffle(all, rng);
-        }
-        is_partial
+        Record(owner, Soa::new(server, mailbox, Serial(1), refresh, retry, expire, minimum), minimum.as_secs())
     }
 }
 
 impl Question {
-    /// Returns the answer for these instances, which are sorted. `followed` explains their host names.
+    /// Returns the answer for these instances, which are sorted. `followed`, sorted too, explains their host names.
     ///
-    /// A CNAME cannot stand beside other records, so as in Consul 1.7.3 it is the answer only if no instance has an
+    /// A CNAME cannot stand beside other records, so as in Consul it is the answer only if no instance has an
     /// address.
     pub(crate) fn answer<'e>(
         &self,
@@ -211,13 +189,13 @@ impl Question {
             Some(_) if self.kind == Rtype::SRV && !self.is_of_node => self.services(zone, instances, followed, rng),
             Some(Target::Address(_)) => {
                 let address = |it: &Endpoint<'_>| if let Target::Address(ip) = it.target { Some(ip) } else { None };
-                self.addresses(zone, instances.iter().filter_map(address).collect(), Some(rng))
+                self.addresses(zone, instances.iter().filter_map(address).collect(), rng)
             }
             Some(Target::Host(first)) => {
                 let host = |it: &Endpoint<'e>| if let Target::Host(host) = it.target { Some(host) } else { None };
                 // A reply follows only some names, and no client could follow the others in this zone.
                 let is_useful =
-                    |host: &&str| zone.subject_of_host(host).is_none() || followed.iter().any(|it| it.host == *host);
+                    |host: &&str| zone.subject_of_host(host).is_none() || meaning_of(host, followed).is_some();
                 let hosts: Vec<&str> = instances.iter().filter_map(host).filter(is_useful).collect();
                 let drawn = hosts.get(rng.below(hosts.len().max(1) as u64) as usize);
                 return self.aliases(zone, drawn.unwrap_or(&first), followed, rng);
@@ -230,7 +208,7 @@ impl Question {
         let (mut chain, mut last) = (vec![encode_host(host)], host);
         while self.kind != Rtype::CNAME
             && chain.len() < ALIASES_MAX
-            && let Some(next) = followed.iter().find(|it| it.host == last && is_host(&it.alias))
+            && let Some(next) = meaning_of(last, followed).filter(|it| is_host(&it.alias))
             && !chain.contains(&encode_host(&next.alias))
         {
             last = &next.alias;
@@ -239,8 +217,8 @@ impl Question {
         if !zone.contains(last) && [Rtype::A, Rtype::AAAA, Rtype::ANY].contains(&self.kind) {
             return Answer::Outside(Aliases(chain));
         }
-        let mut all: Vec<_> = addresses_of(last, followed).filter(|it| self.asks_for(*it)).collect();
-        shuffle(&mut all, rng);
+        let mut all: Vec<_> = addresses_of(meaning_of(last, followed)).filter(|it| self.asks_for(*it)).collect();
+        draw(&mut all, allowed_by(zone.a_record_limit), rng);
         Answer::Response(self.with_target(zone, &Aliases(chain), &Addresses { all, ttl_seconds: zone.ttl_seconds }))
     }
 
@@ -251,8 +229,8 @@ impl Question {
         let addresses: Vec<_> = found.all.iter().copied().filter(|it| self.asks_for(*it)).collect();
         let owners = || [ASKED].into_iter().chain(chain.iter().map(Vec::as_slice));
         let of_aliases = owners().zip(chain).map(|(owner, alias)| owner.len() + RECORD_BYTES + alias.len());
-        let count =
-            self.fitting(of_aliases.chain(addresses.iter().map(|it| end.len() + RECORD_BYTES + address_bytes(*it))));
+        let allowed = addresses.iter().take(self.records_max(zone));
+        let count = self.fitting(of_aliases.chain(allowed.map(|it| end.len() + RECORD_BYTES + address_bytes(*it))));
         self.records(zone, count < chain.len() + addresses.len(), |mut answers| {
             for (owner, alias) in owners().zip(chain).take(count) {
                 answers.push(Record(owner, Cname::new(name(alias)), zone.ttl_seconds))?;
@@ -266,6 +244,12 @@ impl Question {
 
     fn asks_for(&self, address: IpAddr) -> bool {
         [Rtype::ANY, if address.is_ipv4() { Rtype::A } else { Rtype::AAAA }].contains(&self.kind)
+    }
+
+    /// Returns a bound on the number of addresses or SRV records in the response.
+    fn records_max(&self, zone: Zone<'_>) -> usize {
+        let limit = if self.is_over_udp && self.edns.is_none() { zone.udp_answer_limit } else { 0 };
+        allowed_by(limit).min(self.response_bytes_max / (ASKED.len() + RECORD_BYTES + size_of::<Ipv4Addr>()))
     }
 
     /// Returns SERVFAIL.
@@ -303,11 +287,18 @@ impl Question {
         self.negative(zone, OptRcode::NOERROR)
     }
 
+    /// Returns the zone's SOA record, with which Consul answers such a question for any name in the zone.
+    pub(super) fn start_of_authority(&self, zone: Zone<'_>) -> Vec<u8> {
+        let owner = encode_host(zone.domain);
+        let owner = if owner.eq_ignore_ascii_case(self.name.as_slice()) { ASKED } else { &owner };
+        let response =
+            self.records(zone, false, |mut answers| answers.push(zone.soa(owner)).map(|()| answers.additional()));
+        if response.len() <= self.response_bytes_max { response } else { self.no_data(zone) }
+    }
+
     pub(super) fn apex(&self, zone: Zone<'_>) -> Vec<u8> {
         match self.kind {
-            Rtype::SOA | Rtype::ANY => {
-                self.records(zone, false, |mut answers| answers.push(zone.soa(ASKED)).map(|()| answers.additional()))
-            }
+            Rtype::ANY => self.start_of_authority(zone),
             Rtype::NS => self.records(zone, false, |mut answers| {
                 // A resolver that kept this record would ask port 53 of the address, instead of the port that it was given.
                 let server = zone.child("ns");
@@ -320,16 +311,16 @@ impl Question {
         }
     }
 
-    pub(super) fn addresses(&self, zone: Zone<'_>, mut all: Vec<IpAddr>, rng: Option<&mut Rng>) -> Vec<u8> {
+    pub(super) fn addresses(&self, zone: Zone<'_>, mut all: Vec<IpAddr>, rng: &mut Rng) -> Vec<u8> {
         all.retain(|address| self.asks_for(*address));
         all.dedup();
         if all.is_empty() {
             return self.no_data(zone);
         }
-        let fitting =
-            |all: &[IpAddr]| self.fitting(all.iter().map(|it| ASKED.len() + RECORD_BYTES + address_bytes(*it)));
-        let is_partial = zone.select(&mut all, |address| (Target::Address(*address), 0), fitting, rng);
-        self.records(zone, is_partial, |mut answers| {
+        let wanted = all.len().min(allowed_by(zone.a_record_limit));
+        draw(&mut all, wanted.min(self.records_max(zone)), rng);
+        all.truncate(self.fitting(all.iter().map(|it| ASKED.len() + RECORD_BYTES + address_bytes(*it))));
+        self.records(zone, all.len() < wanted, |mut answers| {
             all.iter().try_for_each(|address| answers.push(AddressRecord(ASKED, *address, zone.ttl_seconds)))?;
             Ok(answers.additional())
         })
@@ -344,7 +335,7 @@ impl Question {
         followed: &[FollowedHost],
         rng: &mut Rng,
     ) -> Vec<u8> {
-        let suffix = zone.address_suffix();
+        let suffix = encode_host(&["addr", &zone.suffix()].concat());
         let fitting = |all: &[Endpoint<'_>], has_glue: bool| {
             let mut seen = BTreeSet::new();
             self.fitting(all.iter().map(|instance| {
@@ -358,9 +349,11 @@ impl Question {
                 ASKED.len() + RECORD_BYTES + SRV_BYTES + target + additional
             }))
         };
-        let has_glue = self.is_over_udp && fitting(&all, false) < all.len();
-        let is_partial = zone.select(&mut all, |it| (it.target, it.port), |all| fitting(all, has_glue), Some(rng));
-        self.records(zone, is_partial, |mut answers| {
+        let wanted = all.len();
+        draw(&mut all, self.records_max(zone), rng);
+        let has_glue = self.is_over_udp && fitting(&all, false) < wanted;
+        all.truncate(fitting(&all, has_glue));
+        self.records(zone, all.len() < wanted, |mut answers| {
             let mut targets = BTreeMap::new();
             for instance in &all {
                 let of_digits = |digits: String| [&[digits.len() as u8][..], digits.as_bytes(), &suffix].concat();
@@ -390,7 +383,7 @@ impl Question {
 
     /// Returns a response with answers. A partial one is flagged only if `dns.truncate` asks for that, because some
     /// clients and resolvers then discard it. Over TCP, the flag would leave them no way to get any.
-    fn records(
+    pub(super) fn records(
         &self,
         zone: Zone<'_>,
         is_partial: bool,
@@ -403,7 +396,7 @@ impl Question {
     }
 
     /// Returns how many of the first items with these sizes fit into the response.
-    fn fitting(&self, sizes: impl Iterator<Item = usize>) -> usize {
+    pub(super) fn fitting(&self, sizes: impl Iterator<Item = usize>) -> usize {
         let mut used = HEADER_BYTES + self.name.as_slice().len() + QUESTION_BYTES + self.edns.map_or(0, |_| OPT_BYTES);
         let fits = |size: &usize| {
             used += size;

@@ -1,7 +1,8 @@
-//! The zone of services and nodes: decides what a DNS message asks for. `answer` builds the responses, and
-//! `recursion` the messages for names outside the zone.
+//! The zone of services and nodes: decides what a DNS message asks for. `answer` and `machines` build the responses,
+//! and `recursion` the messages for names outside the zone.
 
 mod answer;
+mod machines;
 mod recursion;
 
 use std::net::IpAddr;
@@ -10,20 +11,23 @@ use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
 use domain::base::{Header, Message, Name, ToName};
 use smallvec::SmallVec;
 
+use crate::base::rng::Rng;
 use crate::base::service::zone::is_label;
 
 pub(crate) use self::answer::{Aliases, Answer};
 pub(crate) use self::recursion::{Addresses, Query, Reply, offer_recursion};
 
-/// Bounds of the size of a response over UDP: for any caller, for one beyond loopback, and for one on loopback.
+/// Bounds of the size of a response over UDP: for any caller, and for one at a public address, in a private network and
+/// on loopback. HAProxy drops the servers that an answer lacks, so only the risk of a forged address justifies a low one.
 const UDP_BYTES_MIN: u16 = 512;
 const UDP_BYTES_MAX: u16 = 1232;
-const LOOPBACK_BYTES_MAX: u16 = 8192;
+const PRIVATE_BYTES_MAX: u16 = 8192;
+const LOOPBACK_BYTES_MAX: u16 = 65_467;
 
 /// The way in which a question has arrived, which limits the size of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
-    Udp { is_loopback: bool },
+    Udp { peer: IpAddr },
     Tcp,
 }
 
@@ -34,11 +38,14 @@ pub(crate) struct Zone<'a> {
     pub(crate) domain: &'a str,
     pub(crate) datacenter: &'a str,
     pub(crate) region: &'a str,
-    /// The name of the process, which selects the records if not all fit.
-    pub(crate) process: &'a str,
     /// The address of the zone's name server, which is this process.
     pub(crate) address: Option<IpAddr>,
     pub(crate) ttl_seconds: u32,
+    /// The most addresses in any answer, and the most records over UDP without EDNS; 0 for no limit.
+    pub(crate) a_record_limit: usize,
+    pub(crate) udp_answer_limit: usize,
+    /// The times of the SOA record, in its order.
+    pub(crate) soa_seconds: [u32; 4],
     /// Whether a response over UDP that lacks answers has the truncation flag.
     pub(crate) truncates: bool,
 }
@@ -73,7 +80,10 @@ pub(crate) enum Plan {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lookup {
     Service(String),
-    Node(String),
+    /// The address of a node, and with `true` its metadata.
+    Node(String, bool),
+    /// The node or service that has an address. Without one, the question is outside the zone.
+    Owner(IpAddr),
 }
 
 /// The meaning of a name in the zone.
@@ -92,6 +102,16 @@ pub(crate) fn is_below(name: &[u8], parent: &[u8]) -> bool {
     parts.is_some_and(|(start, end)| start.ends_with(b".") && end.eq_ignore_ascii_case(parent))
 }
 
+fn udp_bytes_max(peer: IpAddr) -> u16 {
+    match peer.to_canonical() {
+        peer if peer.is_loopback() => LOOPBACK_BYTES_MAX,
+        // Overlay networks use the shared addresses of RFC 6598.
+        IpAddr::V4(peer) if peer.is_private() || matches!(peer.octets(), [100, 64..128, ..]) => PRIVATE_BYTES_MAX,
+        IpAddr::V6(peer) if peer.is_unique_local() => PRIVATE_BYTES_MAX,
+        _ => UDP_BYTES_MAX,
+    }
+}
+
 impl Zone<'_> {
     /// Decides how to serve a message.
     pub(crate) fn plan(self, bytes: &[u8], transport: Transport) -> Plan {
@@ -104,22 +124,30 @@ impl Zone<'_> {
         let lower = question.name.to_canonical_name::<Vec<u8>>();
         let labels: SmallVec<&[u8], 8> = lower.iter().map(|label| label.as_slice()).collect();
         let is_served = question.class == Class::IN && ![Rtype::AXFR, Rtype::IXFR].contains(&question.kind);
-        Plan::Reply(match labels.split_last().and_then(|(_root, labels)| self.inside(labels)).filter(|_| is_served) {
+        let labels = labels.split_last().map_or(&[][..], |(_root, labels)| labels);
+        Plan::Reply(match self.inside(labels).filter(|_| is_served) {
             _ if !is_query => question.error(OptRcode::NOTIMP),
             _ if version > 0 => question.error(OptRcode::BADVERS),
+            Some(_) if question.kind == Rtype::SOA => question.start_of_authority(self),
             Some(inner) => match self.subject(inner) {
                 Some(Subject::Service(name, tag)) => {
                     return Plan::Lookup(Lookup::Service(name), Question { tag, ..question });
                 }
                 Some(Subject::Node(name)) => {
-                    return Plan::Lookup(Lookup::Node(name), Question { is_of_node: true, ..question });
+                    let has_meta = [Rtype::TXT, Rtype::ANY].contains(&question.kind);
+                    return Plan::Lookup(Lookup::Node(name, has_meta), Question { is_of_node: true, ..question });
                 }
-                Some(Subject::Address(address)) => question.addresses(self, vec![address], None),
+                Some(Subject::Address(address)) => question.addresses(self, vec![address], &mut Rng::from_seed(0)),
                 Some(Subject::Apex) => question.apex(self),
                 Some(Subject::Branch) => question.no_data(self),
                 None => question.negative(self, OptRcode::NXDOMAIN),
             },
-            None if is_served => return Plan::Outside(question),
+            None if is_served => {
+                return match machines::reversed_address(labels).filter(|_| question.kind == Rtype::PTR) {
+                    Some(address) => Plan::Lookup(Lookup::Owner(address), question),
+                    None => Plan::Outside(question),
+                };
+            }
             None => question.refusal(),
         })
     }
@@ -198,8 +226,7 @@ impl Question {
         }
         let (size, [_, version, flags, _]) = options.unwrap_or_default();
         let limit = match transport {
-            Transport::Udp { is_loopback: true } => size.clamp(UDP_BYTES_MIN, LOOPBACK_BYTES_MAX),
-            Transport::Udp { is_loopback: false } => size.clamp(UDP_BYTES_MIN, UDP_BYTES_MAX),
+            Transport::Udp { peer } => size.clamp(UDP_BYTES_MIN, udp_bytes_max(peer)),
             Transport::Tcp => u16::MAX,
         };
         let question = Question {

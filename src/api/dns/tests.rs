@@ -3,22 +3,24 @@
 use std::collections::BTreeSet;
 
 use domain::base::{MessageBuilder, ParsedName};
-use domain::rdata::{AllRecordData, Srv};
+use domain::rdata::{AllRecordData, Soa, Srv};
 
 use super::*;
-use crate::base::rng::Rng;
+use crate::base::service::zone::SOA_SECONDS;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
 const ZONE: Zone<'_> = Zone {
     domain: "consul",
     datacenter: "dc1",
     region: "global",
-    process: "n1",
     address: Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST)),
     ttl_seconds: 0,
+    a_record_limit: 0,
+    udp_answer_limit: 0,
+    soa_seconds: SOA_SECONDS,
     truncates: false,
 };
-const LOCAL: Transport = Transport::Udp { is_loopback: true };
+const LOCAL: Transport = Transport::Udp { peer: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST) };
 
 fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
     let mut questions = MessageBuilder::new_vec().question();
@@ -100,6 +102,7 @@ fn each_question_gets_its_code_and_records() {
         ("fd000000000000000000000000000001.addr.consul", Rtype::AAAA, found(1)),
         ("0a00.addr.consul", Rtype::A, missing),
         ("consul", Rtype::SOA, found(1)),
+        ("web.service.consul", Rtype::SOA, found(1)),
         ("consul", Rtype::A, nodata),
         ("consul", Rtype::NS, found(1)),
         ("ns.consul", Rtype::A, found(1)),
@@ -152,8 +155,8 @@ fn records(kind: Rtype, targets: &[Target<'_>]) -> Vec<String> {
     };
     let followed = [
         followed("a.service.consul", &[], "n.node.consul"),
-        followed("n.node.consul", &["10.0.0.1", "fd00::1"], ""),
         followed("db.service.consul", &[], "db.service.consul"),
+        followed("n.node.consul", &["10.0.0.1", "fd00::1"], ""),
     ];
     let Plan::Lookup(_, asked) = ZONE.plan(&question("db.service.consul", kind, None), LOCAL) else { panic!() };
     let instances = targets.iter().map(|&target| Endpoint { target, port: 0, weight: 7 }).collect();
@@ -192,11 +195,15 @@ fn a_host_name_is_an_alias_only_without_an_address_and_is_followed_in_the_zone()
 }
 
 #[test]
-fn a_partial_answer_is_full_and_steady_and_flagged_only_on_request_over_udp() {
-    let remote = Transport::Udp { is_loopback: false };
-    for (size, transport, limit) in
-        [(None, LOCAL, 512), (Some(9000), LOCAL, 8192), (Some(9000), remote, 1232), (None, Transport::Tcp, 65_535)]
-    {
+fn a_partial_answer_is_full_and_flagged_only_on_request_over_udp() {
+    let [private, public] = [[10, 0, 0, 1], [192, 0, 2, 1]].map(|peer| Transport::Udp { peer: peer.into() });
+    for (size, transport, limit) in [
+        (None, LOCAL, 512),
+        (Some(9000), LOCAL, 9000),
+        (Some(9000), private, 8192),
+        (Some(9000), public, 1232),
+        (None, Transport::Tcp, 65_535),
+    ] {
         for kind in [Rtype::A, Rtype::SRV] {
             let answers = |zone: Zone<'_>, seed| {
                 let got = respond_in(zone, &question("web.service.consul", kind, size), transport, 9000, seed).unwrap();
@@ -210,11 +217,80 @@ fn a_partial_answer_is_full_and_steady_and_flagged_only_on_request_over_udp() {
                 let all = got.answer().unwrap().into_records::<AllRecordData<_, ParsedName<_>>>();
                 all.map(|it| it.unwrap().data().to_string()).collect::<Vec<_>>()
             };
-            let (first, second) = (answers(ZONE, 1), answers(Zone { truncates: true, ..ZONE }, 2));
-            let (own, other) = (BTreeSet::from_iter(&first), answers(Zone { process: "n2", ..ZONE }, 1));
-            assert!(first != second && own == BTreeSet::from_iter(&second) && own != BTreeSet::from_iter(&other));
+            assert_ne!(answers(ZONE, 1), answers(Zone { truncates: true, ..ZONE }, 2));
         }
     }
+}
+
+/// Returns the data of the answers, in their order.
+fn answers_of(response: &Message<Vec<u8>>) -> Vec<String> {
+    let all = response.answer().unwrap().into_records::<AllRecordData<_, ParsedName<_>>>();
+    all.map(|it| it.unwrap().data().to_string()).collect()
+}
+
+#[test]
+fn repeated_questions_reach_every_instance_about_equally() {
+    for (kind, count) in [(Rtype::A, 120), (Rtype::SRV, 60)] {
+        let mut seen = std::collections::BTreeMap::<String, usize>::new();
+        for seed in 0..600 {
+            let got = respond(&question("web.service.consul", kind, None), LOCAL, count, seed).unwrap();
+            answers_of(&got).into_iter().for_each(|data| *seen.entry(data).or_default() += 1);
+        }
+        let mean = seen.values().sum::<usize>() / 60;
+        assert!(seen.len() == 60 && seen.values().all(|times| (mean / 2..2 * mean).contains(times)), "{seen:?}");
+    }
+}
+
+#[test]
+fn the_limits_apply_to_addresses_and_to_plain_udp_and_only_the_latter_truncates() {
+    let zone = Zone { truncates: true, ..ZONE };
+    let (few, plain) = (Zone { a_record_limit: 2, ..zone }, Zone { udp_answer_limit: 3, ..zone });
+    for (zone, kind, size, transport, expected) in [
+        (few, Rtype::A, None, LOCAL, (2, false)),
+        (few, Rtype::ANY, None, Transport::Tcp, (2, false)),
+        (few, Rtype::SRV, None, Transport::Tcp, (10, false)),
+        (plain, Rtype::A, None, LOCAL, (3, true)),
+        (plain, Rtype::SRV, None, LOCAL, (3, true)),
+        (plain, Rtype::A, Some(512), LOCAL, (5, false)),
+        (plain, Rtype::A, None, Transport::Tcp, (5, false)),
+    ] {
+        let got = respond_in(zone, &question("web.service.consul", kind, size), transport, 10, 1).unwrap();
+        assert_eq!((got.header_counts().ancount(), got.header().tc()), expected, "{kind} {size:?} {transport:?}");
+    }
+}
+
+#[test]
+fn a_negative_answer_has_the_times_of_the_soa_record() {
+    let zone = Zone { soa_seconds: [1, 2, 3, 4], ..ZONE };
+    let got = respond_in(zone, &question("web.service.consul", Rtype::A, None), LOCAL, 0, 1).unwrap();
+    let record = got.authority().unwrap().limit_to::<Soa<ParsedName<_>>>().next().unwrap().unwrap();
+    let soa = record.data();
+    let times = [soa.refresh(), soa.retry(), soa.expire(), soa.minimum(), record.ttl()];
+    assert_eq!(times.map(|time| time.as_secs()), [1, 2, 3, 4, 4]);
+}
+
+#[test]
+fn a_machine_has_its_metadata_as_text_and_a_name_for_its_address() {
+    let planned = |name: &str, kind| match ZONE.plan(&question(name, kind, None), LOCAL) {
+        Plan::Lookup(lookup, asked) => Some((lookup, asked)),
+        _ => None,
+    };
+    let (node, long) = (Target::Address([10, 0, 0, 1].into()), "v".repeat(512));
+    let (lookup, asked) = planned("n1.node.consul", Rtype::ANY).unwrap();
+    let response = asked.metadata(ZONE, node, &[(" a=", "`"), ("RFC1035-x", "bare"), ("long", &long)]).unwrap();
+    let got = Message::from_octets(response).unwrap();
+    assert_eq!((lookup, got.header().tc()), (Lookup::Node("n1".to_owned(), true), true));
+    assert_eq!(answers_of(&got), ["10.0.0.1", "\"` a`==``\"", "\"bare\""]);
+
+    let nibbles = format!("1.{}D.f.ip6.arpa", "0.".repeat(29));
+    for (name, address) in [("1.0.0.10.In-Addr.arpa", "10.0.0.1"), (&*nibbles, "fd00::1")] {
+        let (lookup, asked) = planned(name, Rtype::PTR).unwrap();
+        assert_eq!(lookup, Lookup::Owner(address.parse().unwrap()));
+        let got = Message::from_octets(asked.pointer(ZONE, "n1.node").unwrap()).unwrap();
+        assert_eq!(answers_of(&got), ["n1.node.dc1.consul."]);
+        assert!(asked.pointer(ZONE, "").is_none() && planned(name, Rtype::A).is_none());
+    }
+    assert!(["0.0.10.in-addr.arpa", "256.0.0.10.in-addr.arpa"].iter().all(|name| planned(name, Rtype::PTR).is_none()));
 }
 
 #[test]

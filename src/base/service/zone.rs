@@ -13,17 +13,46 @@ const LABEL_BYTES_MAX: usize = 63;
 /// Maximum length of the zone's name in bytes, which leaves room for an IPv6 address and a datacenter before it.
 const DOMAIN_BYTES_MAX: usize = 128;
 
+/// The default times of the SOA record in seconds: refresh, retry, expiry, and the TTL of a negative answer.
+pub(crate) const SOA_SECONDS: [u32; 4] = [3600, 600, 86_400, 0];
+/// The largest values of a limit on the records of an answer, and of a time of the SOA record in seconds.
+pub(crate) const ANSWER_LIMIT_MAX: u64 = 65_535;
+pub(crate) const SOA_SECONDS_MAX: u64 = 365 * 86_400;
+
 /// The zone that Consul's settings describe, or that `join` configures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ZoneOptions {
     /// The zone's name, in lower case and without a final dot.
     pub(crate) domain: String,
     pub(crate) ttl_seconds: u32,
+    pub(crate) a_record_limit: usize,
+    pub(crate) udp_answer_limit: usize,
+    /// In the order of [`SOA_SECONDS`].
+    pub(crate) soa_seconds: [u32; 4],
 }
 
 impl Default for ZoneOptions {
     fn default() -> ZoneOptions {
-        ZoneOptions { domain: DEFAULT_DOMAIN.to_owned(), ttl_seconds: 0 }
+        let domain = DEFAULT_DOMAIN.to_owned();
+        ZoneOptions { domain, ttl_seconds: 0, a_record_limit: 0, udp_answer_limit: 0, soa_seconds: SOA_SECONDS }
+    }
+}
+
+impl ZoneOptions {
+    /// Returns the configuration keys, with their values in TOML.
+    pub(crate) fn keys(&self) -> [(&'static str, String); 8] {
+        let span = |seconds: u32| format!("\"{seconds}s\"");
+        let [refresh, retry, expire, min_ttl] = self.soa_seconds.map(span);
+        [
+            ("dns.domain", format!("\"{}\"", self.domain)),
+            ("dns.ttl", span(self.ttl_seconds)),
+            ("dns.a_record_limit", self.a_record_limit.to_string()),
+            ("dns.udp_answer_limit", self.udp_answer_limit.to_string()),
+            ("dns.soa_refresh", refresh),
+            ("dns.soa_retry", retry),
+            ("dns.soa_expire", expire),
+            ("dns.soa_min_ttl", min_ttl),
+        ]
     }
 }
 

@@ -94,7 +94,13 @@ impl AgentSettings {
             lent: [&config.consul_token_file, &config.dns_token_file].map(lent),
             token_only_for_https: config.token_only_for_https,
             datacenter: config.datacenter.clone(),
-            zone: ZoneOptions { domain: config.dns_domain.clone(), ttl_seconds: config.dns_ttl.as_secs() as u32 },
+            zone: ZoneOptions {
+                domain: config.dns_domain.clone(),
+                ttl_seconds: config.dns_ttl.as_secs() as u32,
+                a_record_limit: config.dns_a_record_limit,
+                udp_answer_limit: config.dns_udp_answer_limit,
+                soa_seconds: config.soa_seconds(),
+            },
             switched_on: switches().map(|(_, key)| key).filter(|key| config.is_on(key)).collect(),
             recursion: config.recursion.clone(),
             address: config.node.address,
@@ -110,15 +116,10 @@ impl AgentSettings {
 
     /// Returns the keys that have a value, other than those for the directory, the ports and the tokens, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
-        let ZoneOptions { domain, ttl_seconds } = &self.zone;
-        let keys = [
-            ("datacenter", quoted(&self.datacenter)),
-            ("node.allow_commands", self.allows_commands.to_string()),
-            ("dns.domain", quoted(domain)),
-            ("dns.ttl", format!("\"{ttl_seconds}s\"")),
-        ];
         let keys =
-            keys.into_iter().chain(switches().map(|(_, key)| (key, self.switched_on.contains(&key).to_string())));
+            [("datacenter", quoted(&self.datacenter)), ("node.allow_commands", self.allows_commands.to_string())];
+        let keys = keys.into_iter().chain(self.zone.keys());
+        let keys = keys.chain(switches().map(|(_, key)| (key, self.switched_on.contains(&key).to_string())));
         let keys = keys.chain([
             ("consul.token_only_for_https", self.token_only_for_https.to_string()),
             ("dns.recursors", list(&self.recursion.recursors)),

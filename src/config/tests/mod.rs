@@ -120,6 +120,12 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         local_networks: Vec::new(),
         dns_domain: "consul".to_owned(),
         dns_ttl: Duration::ZERO,
+        dns_a_record_limit: 0,
+        dns_udp_answer_limit: 0,
+        dns_soa_refresh: secs(3600),
+        dns_soa_retry: secs(600),
+        dns_soa_expire: secs(86_400),
+        dns_soa_min_ttl: Duration::ZERO,
         dns_truncates: false,
         dns_only_passing: false,
         recursion: RecursionOptions { recursors: Vec::new(), forward_for: None, timeout: secs(2) },
@@ -212,6 +218,12 @@ fn every_key_of_this_build_reaches_its_setting() {
         [dns]
         domain = "Shop.Internal."
         ttl = "5s"
+        a_record_limit = 1
+        udp_answer_limit = 2
+        soa_refresh = "3s"
+        soa_retry = "4s"
+        soa_expire = "5s"
+        soa_min_ttl = "6s"
         truncate = true
         only_passing = true
         recursors = ["10.0.0.2", "[fd00::2]:5353"]
@@ -317,6 +329,12 @@ fn every_key_of_this_build_reaches_its_setting() {
         local_networks: Vec::new(),
         dns_domain: "shop.internal".into(),
         dns_ttl: secs(5),
+        dns_a_record_limit: 1,
+        dns_udp_answer_limit: 2,
+        dns_soa_refresh: secs(3),
+        dns_soa_retry: secs(4),
+        dns_soa_expire: secs(5),
+        dns_soa_min_ttl: secs(6),
         dns_truncates: true,
         dns_only_passing: true,
         recursion: RecursionOptions {

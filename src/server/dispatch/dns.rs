@@ -12,7 +12,7 @@ use crate::wire::class::ErrorKind;
 
 impl Server {
     /// Takes the token of a reload. Only the replacement of one token by another from a file waits for the servers'
-    /// verdict: the caller of `agent/token/default`, by whom a token `is_ordered`, is told that it is in use.
+    /// verdict: the caller of `agent/token/`, by whom a token `is_ordered`, is told that it is in use.
     pub(super) fn reload_dns_token(&mut self, now: Instant, token: Token, is_ordered: bool) {
         if is_ordered || is_anonymous(&token) || is_anonymous(&self.settings.dns_token) {
             self.settings.dns_token = token.clone();
@@ -33,7 +33,9 @@ impl Server {
     pub(super) fn on_dns_message(&mut self, now: Instant, client: Client, bytes: &[u8]) {
         self.check_dns_token(now);
         if let Some(id) = self.dns.on_message(context!(self, now), client, bytes) {
-            self.watch_lookup(now, id, OLD_AFTER);
+            if self.dns.takes_old_result(id) {
+                self.watch_lookup(now, id, OLD_AFTER);
+            }
             self.calls.resume(id, Next::Route);
         }
     }

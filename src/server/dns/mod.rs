@@ -49,6 +49,8 @@ pub(super) const OLD_AFTER: Duration = Duration::from_millis(300);
 const READ_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum number of questions that wait, and of reads.
 const WAITING_MAX: usize = 1024;
+/// Number of reads from which none begins for the owner of an address, because each visits the whole catalog.
+const OWNER_READS_MAX: usize = 64;
 /// Time for which health reports an answer that was old, failed or denied.
 const REPORT_FOR: Duration = Duration::from_secs(30);
 
@@ -72,7 +74,7 @@ pub(super) enum Client {
 
 struct Read {
     lookup: Lookup,
-    started_at: Instant,
+    ends_at: Instant,
     /// The old result, once the read is late.
     old: Option<Arc<[u8]>>,
     waiting: Vec<(Client, Question)>,
@@ -103,25 +105,29 @@ fn zone(settings: &Settings) -> Zone<'_> {
         domain: &settings.dns_domain,
         datacenter: &settings.datacenter,
         region: &settings.region,
-        process: &settings.name,
         address: settings.dns_address,
         // The key's bound of one day fits.
         ttl_seconds: settings.dns_ttl.as_secs() as u32,
+        a_record_limit: settings.dns_a_record_limit,
+        udp_answer_limit: settings.dns_udp_answer_limit,
+        soa_seconds: settings.soa_seconds(),
         truncates: settings.dns_truncates,
     }
 }
 
-/// Returns the read of a service or a node.
+/// Returns the read of a service, a node, or the owner of an address.
 fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
-    let (view, name) = match lookup {
-        Lookup::Service(name) => (view::ENDPOINTS.to_owned(), name),
-        Lookup::Node(name) => (view::NODE_ENDPOINTS.to_owned(), name),
+    let (view, name, has_meta) = match lookup {
+        Lookup::Service(name) => (view::ENDPOINTS.to_owned(), name, false),
+        Lookup::Node(name, has_meta) => (view::NODE_ENDPOINTS.to_owned(), name, has_meta),
+        Lookup::Owner(address) => (view::OWNER.to_owned(), address.to_string(), false),
     };
-    let (datacenter, query) = (settings.datacenter.clone(), options(settings, token));
+    let query = QueryOptions { allow_stale: view == view::OWNER, ..options(settings, token) };
+    let datacenter = settings.datacenter.clone();
     let domain = Some(&settings.dns_domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
     let passing = settings.dns_only_passing;
-    let body =
-        CatalogRequest { view, name, passing, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
+    let body = CatalogRequest { view, name, passing, datacenter, domain, has_meta, query, ..CatalogRequest::default() }
+        .to_sparse();
     own_call(settings, methods::HoldfastCatalog, body)
 }
 
@@ -164,7 +170,7 @@ impl Dns {
     /// Handles a message. Returns a new call, which must be routed.
     pub(super) fn on_message(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: &[u8]) -> Option<CallId> {
         let transport = match client {
-            Client::Udp { peer, .. } => Transport::Udp { is_loopback: peer.ip().to_canonical().is_loopback() },
+            Client::Udp { peer, .. } => Transport::Udp { peer: peer.ip() },
             Client::Tcp(conn) => self.streams.has(conn).then_some(Transport::Tcp)?,
         };
         self.charge(cx, client, Usage::call(bytes.len(), 0));
@@ -247,7 +253,11 @@ impl Dns {
     }
 
     fn look_up(&mut self, cx: &mut ServerContext<'_>, lookup: Lookup, asked: (Client, Question)) -> Option<CallId> {
-        let running = self.by_lookup.get(&lookup).copied();
+        let (running, is_of_owner) = (self.by_lookup.get(&lookup).copied(), matches!(lookup, Lookup::Owner(_)));
+        if is_of_owner && (self.waiting >= WAITING_MAX / 2 || self.reads.len() >= OWNER_READS_MAX) {
+            self.forward(cx, asked.0, asked.1);
+            return None;
+        }
         if let Some(old) = running.and_then(|id| self.reads.get(&id)?.old.clone())
             && self.has_time_for(cx.now, old.len())
             && self.try_answer(cx, &asked, &Endpoints::parse(&old).unwrap_or_default())
@@ -266,12 +276,20 @@ impl Dns {
             return None;
         }
         let query = query(cx.settings, &cx.settings.dns_token, lookup.clone());
-        let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
+        let fields =
+            RouteFields { region: cx.settings.region.clone(), allow_stale: is_of_owner, ..RouteFields::default() };
         let id = cx.calls.begin(cx.now, Origin::Dns, query, fields, None);
-        self.timers.set(cx.now + READ_LIMIT, id);
+        // Most addresses are foreign, and their questions must not wait long for the recursors.
+        let ends_at = cx.now + if is_of_owner { OLD_AFTER } else { READ_LIMIT };
+        self.timers.set(ends_at, id);
         self.by_lookup.insert(lookup.clone(), id);
-        self.reads.insert(id, Read { lookup, started_at: cx.now, old: None, waiting: vec![asked] });
+        self.reads.insert(id, Read { lookup, ends_at, old: None, waiting: vec![asked] });
         Some(id)
+    }
+
+    /// Whether a read may fall back on an old result. The owners of addresses would push the services out of the cache.
+    pub(super) fn takes_old_result(&self, id: CallId) -> bool {
+        self.reads.get(&id).is_some_and(|read| !matches!(read.lookup, Lookup::Owner(_)))
     }
 
     /// Returns a read whose time is up. It needs [`Dns::finish`].
@@ -290,7 +308,10 @@ impl Dns {
     pub(super) fn finish(&mut self, cx: &mut ServerContext<'_>, id: CallId, result: Option<&[u8]>, is_denied: bool) {
         let Some(mut read) = self.reads.remove(&id) else { return };
         self.by_lookup.remove(&read.lookup);
-        self.timers.cancel(read.started_at + READ_LIMIT, id);
+        self.timers.cancel(read.ends_at, id);
+        if matches!(read.lookup, Lookup::Owner(_)) {
+            return self.answer_with_owner(cx, read.waiting, result);
+        }
         self.answer_from(cx, &mut read, result);
         self.waiting -= read.waiting.len();
         let service = if let Lookup::Service(name) = &read.lookup { Some(name) } else { None };
@@ -318,6 +339,18 @@ impl Dns {
             let is_hidden = is_denied && is_anonymous(&cx.settings.dns_token);
             let response = if is_hidden { question.no_name(zone(cx.settings)) } else { question.failure() };
             self.send(cx, client, response, if is_denied { "denied" } else { "failed" });
+        }
+    }
+
+    /// Answers the questions for the name of an address, which are outside the zone unless the result has one.
+    fn answer_with_owner(&mut self, cx: &mut ServerContext<'_>, all: Vec<(Client, Question)>, result: Option<&[u8]>) {
+        let owner = result.and_then(|body| Endpoints::parse(body).ok()).map_or("", |found| found.owner);
+        self.waiting -= all.len();
+        for (client, question) in all {
+            match question.pointer(zone(cx.settings), owner) {
+                Some(response) => self.send(cx, client, response, "other"),
+                None => self.forward(cx, client, question),
+            }
         }
     }
 
@@ -366,6 +399,10 @@ impl Dns {
         let has_child = |tag: &[u8]| from.has_tag(|other| is_below(other, tag));
         let answer = if instances.is_empty() && (from.is_parent || question.tag.as_deref().is_some_and(has_child)) {
             Answer::Response(question.no_data(zone(cx.settings)))
+        } else if let Some(node) = instances.first().filter(|_| !from.meta.is_empty())
+            && let Some(response) = question.metadata(zone(cx.settings), node.target, &from.meta)
+        {
+            Answer::Response(response)
         } else {
             question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng)
         };

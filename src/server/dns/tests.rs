@@ -122,7 +122,8 @@ impl Port {
     /// Answers a question from a public address for a service whose instance has this host name.
     fn ask_for_service_at(&mut self, host: &str, kind: Rtype) {
         let cx = context!(self.server, self.now);
-        let plan = zone(cx.settings).plan(&question("db.service.consul", kind), Transport::Udp { is_loopback: false });
+        let plan = zone(cx.settings)
+            .plan(&question("db.service.consul", kind), Transport::Udp { peer: [198, 51, 100, 1].into() });
         let Plan::Lookup(_, question) = plan else { panic!("the name is of no service") };
         let instances = vec![Endpoint { target: Target::Host(host), port: 1, weight: 1 }];
         let answer = question.answer(zone(cx.settings), instances, &[], cx.rng);
@@ -475,4 +476,13 @@ fn a_leader_answers_more_pipelined_questions_than_may_wait() {
     let responses = rig.received(conn);
     let length = 2 + usize::from(responses[1]);
     assert_eq!(responses.chunks(length).filter(|response| response[5] & 15 == NAME_ERROR).count(), 1100);
+}
+
+#[test]
+fn a_reverse_question_goes_to_the_recursors_soon_if_no_server_answers() {
+    let mut port = Port::new(&[FIRST]);
+    port.receive(LOCAL, &question("9.2.0.192.in-addr.arpa", Rtype::PTR));
+    port.wait(SECOND / 2);
+    assert_eq!(port.only_query().to, FIRST);
+    assert!(port.server.dns.unconfirmed_at.is_none() && port.server.dns.waiting == 0);
 }

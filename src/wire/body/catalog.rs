@@ -34,6 +34,8 @@ pub(crate) mod view {
     pub(crate) const ENDPOINTS: &str = "endpoints";
     /// The address of a node, in the same form.
     pub(crate) const NODE_ENDPOINTS: &str = "node-endpoints";
+    /// The name of the node or else the service that has an IP address, in the same form.
+    pub(crate) const OWNER: &str = "owner";
     /// The word for the status of a node or of one of its instances; empty if there is none such.
     pub(crate) const ALIAS: &str = "alias";
 
@@ -67,6 +69,8 @@ wire_structs! {
         domain: String = "Domain",
         /// The metadata that a node must have.
         node_meta: BTreeMap<String, String> = "NodeMeta",
+        /// Whether [`view::NODE_ENDPOINTS`] is to have the node's metadata.
+        has_meta: bool = "WithMeta",
         /// See [`VERSION`]. It is added when the request is forwarded.
         version: Vec<u64> = "Version",
         ..query: QueryOptions,
@@ -110,12 +114,24 @@ impl CatalogRequest {
     }
 
     pub(crate) fn add_to(&self, map: &mut SparseMap<'_>) {
-        let CatalogRequest { view, name, instance, tags, passing, datacenter, domain, node_meta, version: _, query } =
-            self;
+        let CatalogRequest {
+            view,
+            name,
+            instance,
+            tags,
+            passing,
+            datacenter,
+            domain,
+            node_meta,
+            has_meta,
+            version: _,
+            query,
+        } = self;
         map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
         map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
         map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
         map.flag("AllowStale", query.allow_stale).text("Instance", instance).text("Domain", domain);
+        map.flag("WithMeta", *has_meta);
         if !tags.is_empty() {
             tags.encode(map.field("Tags"));
         }
@@ -155,6 +171,10 @@ pub(crate) struct Endpoints<'a> {
     pub(crate) hosts: Hosts,
     /// Whether no node has the name, but the name of one ends with it.
     pub(crate) is_parent: bool,
+    /// The metadata of a node, if the request has asked for it.
+    pub(crate) meta: Vec<(&'a str, &'a str)>,
+    /// The name of an address without the zone's, such as `db.service`; empty for none.
+    pub(crate) owner: &'a str,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
     /// Size of the reply.
@@ -173,6 +193,8 @@ impl<'a> Endpoints<'a> {
     pub(crate) const WEIGHTS_FIELD: &'static str = "Weights";
     pub(crate) const PARENT_FIELD: &'static str = "Parent";
     pub(crate) const HOSTS_FIELD: &'static str = "Hosts";
+    pub(crate) const META_FIELD: &'static str = "NodeMeta";
+    pub(crate) const OWNER_FIELD: &'static str = "Owner";
     /// Number of values for each instance.
     pub(crate) const VALUES: usize = 3;
 
@@ -198,6 +220,12 @@ impl<'a> Endpoints<'a> {
                 Endpoints::WEIGHTS_FIELD => weights = Msg::decode(&mut d)?,
                 Endpoints::HOSTS_FIELD => found.hosts = Msg::decode(&mut d)?,
                 Endpoints::PARENT_FIELD => found.is_parent = d.bool()?,
+                Endpoints::META_FIELD => {
+                    for _ in 0..d.map()?.unwrap_or(0) {
+                        found.meta.push((d.str()?, d.str()?));
+                    }
+                }
+                Endpoints::OWNER_FIELD => found.owner = d.str()?,
                 "KnownLeader" => found.known_leader = d.bool()?,
                 _ => d.skip()?,
             }
@@ -206,6 +234,7 @@ impl<'a> Endpoints<'a> {
         found.unconfirmed = found.live.split_off(found.live.len().saturating_sub(unconfirmed));
         found.live.sort_unstable();
         found.unconfirmed.sort_unstable();
+        found.hosts.followed.sort_unstable_by(|a, b| a.host.cmp(&b.host));
         Ok(found)
     }
 

@@ -75,6 +75,7 @@ impl ConsulRequest<'_> {
         let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {
             version: Vec::new(),
+            has_meta: false,
             view: view.to_owned(),
             name: name.to_owned(),
             instance: String::new(),

@@ -49,7 +49,7 @@ impl Catalog<'_> {
             view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::Namesakes),
             view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::OfInstancesAndServers),
             view::CHECKS if self.shows_only_trouble() => (Vec::new(), Nodes::Troubled),
-            view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS => (Vec::new(), Nodes::All),
+            view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS | view::OWNER => (Vec::new(), Nodes::All),
             view::NODE | view::NODE_SERVICES | view::NODE_HEALTH => {
                 (self.named_machines().filter_map(of_node).collect(), Nodes::Named)
             }

@@ -1,13 +1,13 @@
 //! The replies for DNS. A host name in the zone is followed here, so that a question takes one read of one state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::api::answer::HandlerResult;
 use crate::api::dns::{Subject, Zone};
 use crate::api::memory::ListLimit;
-use crate::base::service::zone::DEFAULT_DOMAIN;
+use crate::base::service::zone::{DEFAULT_DOMAIN, is_label};
 use crate::base::service::{CheckStatus, is_host_name};
 use crate::state::service::Instance;
 use crate::wire::body::catalog::{Endpoints, FollowedHost, HostEndpoint, Hosts, SERVERS_SERVICE};
@@ -17,11 +17,10 @@ use crate::wire::msgpack::Msg;
 use super::machines::Machine;
 use super::{Catalog, reply};
 
-/// Maximum number of host names that one reply follows, and of the addresses that it has for each.
-const FOLLOWED_MAX: usize = 128;
-const FOLLOWED_ADDRESSES_MAX: usize = 64;
-/// Number of followed names from which a further one is followed only if the question for some tag needs it.
-const FOLLOWED_ENOUGH: usize = 16;
+/// Number of host names and of their instances from which a reply follows no further name.
+const FOLLOWED_ROWS_MAX: usize = 16_384;
+/// Maximum number of addresses for one host name, which is as many as a response can have.
+const FOLLOWED_ADDRESSES_MAX: usize = 4096;
 
 /// An instance, a server or a node, as DNS answers with it.
 #[derive(Clone, Copy)]
@@ -72,7 +71,7 @@ impl<'a> Catalog<'a> {
             unconfirmed.retain(|it| !it.tags.iter().all(is_live));
         }
         all.append(&mut unconfirmed);
-        self.endpoints_reply(all, meta)
+        self.endpoints_reply(all, &[], meta)
     }
 
     /// Replies with the address of a node, whatever its health.
@@ -86,7 +85,27 @@ impl<'a> Catalog<'a> {
                 e.bool(true);
             }));
         }
-        self.endpoints_reply(found.into_iter().collect(), meta)
+        let described = self.args.has_meta.then(|| self.machine_named(name)).flatten();
+        let pairs: Vec<_> = described.into_iter().flat_map(Machine::meta).collect();
+        self.endpoints_reply(found.into_iter().collect(), &pairs, meta)
+    }
+
+    /// Replies with the name of a node that has the query's address, or else of a service, whatever their health.
+    pub(super) fn owner(&self, meta: &QueryMeta) -> HandlerResult {
+        let (text, wanted) = (&self.args.name, self.args.name.parse::<IpAddr>().ok());
+        // Only an IPv6 address has several spellings.
+        let is_wanted =
+            |own: &str| own == text || (own.contains(':') && own.parse::<IpAddr>().is_ok_and(|it| wanted == Some(it)));
+        let nodes = self.machines().filter(|it| is_wanted(it.address().0) && is_host_name(it.name()));
+        let owner = nodes.map(Machine::name).min().map(|name| format!("{name}.node")).or_else(|| {
+            let found = self.instances().filter(|it| is_wanted(&it.spec.address) && it.unresolved_host().is_none());
+            let name = found.map(|it| &*it.spec.name.service).find(|name| is_label(name.as_bytes()))?;
+            Some(format!("{name}.service"))
+        });
+        Ok(reply(1, meta, |e| {
+            e.str(Endpoints::OWNER_FIELD);
+            e.str(&owner.unwrap_or_default());
+        }))
     }
 
     fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
@@ -105,15 +124,16 @@ impl<'a> Catalog<'a> {
         Found::at((self.machine_named(name)?.address().0, 0))
     }
 
-    /// Encodes instances of which the unconfirmed ones come last.
-    fn endpoints_reply(&self, mut all: Vec<Found<'a>>, meta: &QueryMeta) -> HandlerResult {
+    /// Encodes instances of which the unconfirmed ones come last. `pairs` are the metadata of a node.
+    fn endpoints_reply(&self, mut all: Vec<Found<'a>>, pairs: &[(&str, &str)], meta: &QueryMeta) -> HandlerResult {
         let bytes = |it: &Found<'_>| it.address.len() + it.tags.iter().map(|tag| tag.len()).sum::<usize>();
         ListLimit::new().check(all.iter().map(bytes).sum(), self.state, self.ctx)?;
         let hosts = self.hosts(all.iter().filter(|it| it.is_host));
         all.retain(|it| !it.is_host);
         let unconfirmed = all.iter().filter(|it| it.is_unconfirmed).count();
-        let optional = [!hosts.instances.is_empty(), unconfirmed > 0, all.iter().any(|it| it.weight != 1)];
-        let [has_hosts, has_unconfirmed, has_weights] = optional;
+        let optional =
+            [!hosts.instances.is_empty(), unconfirmed > 0, all.iter().any(|it| it.weight != 1), !pairs.is_empty()];
+        let [has_hosts, has_unconfirmed, has_weights, has_pairs] = optional;
         Ok(reply(1 + optional.into_iter().filter(|is_present| *is_present).count(), meta, |e| {
             if has_hosts {
                 e.str(Endpoints::HOSTS_FIELD);
@@ -136,6 +156,11 @@ impl<'a> Catalog<'a> {
                 e.array(all.len());
                 all.iter().for_each(|one| one.weight.encode(e));
             }
+            if has_pairs {
+                e.str(Endpoints::META_FIELD);
+                e.map(pairs.len());
+                pairs.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
+            }
         }))
     }
 
@@ -148,38 +173,36 @@ impl<'a> Catalog<'a> {
             tags: it.tags.to_vec(),
             is_unconfirmed: it.is_unconfirmed,
         };
-        let (instances, mut followed) = (found.map(endpoint).collect::<Vec<_>>(), Vec::<FollowedHost>::new());
-        let mut answerable = BTreeSet::new();
+        let (instances, mut followed, mut rows) = (found.map(endpoint).collect::<Vec<_>>(), BTreeMap::new(), 0);
         for instance in &instances {
-            if followed.len() >= FOLLOWED_ENOUGH && instance.tags.iter().all(|tag| answerable.contains(tag)) {
-                continue;
-            }
-            answerable.extend(&instance.tags);
             let mut host = instance.host.clone();
-            while followed.len() < FOLLOWED_MAX
-                && followed.iter().all(|known| known.host != host)
-                && let Some(next) = self.follow(&host)
+            while rows < FOLLOWED_ROWS_MAX
+                && !followed.contains_key(&host)
+                && let Some(next) = self.follow(&host, &mut rows)
             {
-                host.clone_from(&next.alias);
-                followed.push(next);
+                followed.insert(std::mem::replace(&mut host, next.alias.clone()), next);
             }
         }
-        Hosts { instances, followed }
+        Hosts { instances, followed: followed.into_values().collect() }
     }
 
-    /// Returns the answer that the caller would get for a host name, or `None` if that is outside the zone.
-    fn follow(&self, host: &str) -> Option<FollowedHost> {
+    /// Returns the answer that the caller would get for a host name, or `None` if that is outside the zone. Adds the
+    /// name and the instances that it has visited to `rows`.
+    fn follow(&self, host: &str, rows: &mut usize) -> Option<FollowedHost> {
         let domain = if self.args.domain.is_empty() { DEFAULT_DOMAIN } else { &self.args.domain };
         let zone =
             Zone { domain, datacenter: &self.args.datacenter, region: &self.ctx.server.region, ..Zone::default() };
         let mut followed = FollowedHost { host: host.to_owned(), ..FollowedHost::default() };
-        let mut found: Vec<_> = match zone.subject_of_host(host)? {
+        let subject = zone.subject_of_host(host)?;
+        *rows += 1;
+        let mut found: Vec<_> = match subject {
             Subject::Apex | Subject::Branch => Vec::new(),
             Subject::Address(address) => {
                 return Some(FollowedHost { addresses: vec![address.to_string()], ..followed });
             }
             Subject::Node(name) => self.found_node(&name).into_iter().collect(),
             Subject::Service(name, tag) => {
+                *rows += self.services_named(&name).map(|it| it.counts.all()).sum::<usize>();
                 let has =
                     |it: &Found<'_>, tag: &[u8]| it.tags.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(tag));
                 self.found_instances(&name).filter(|it| tag.as_deref().is_none_or(|tag| has(it, tag))).collect()

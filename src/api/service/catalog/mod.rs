@@ -329,6 +329,7 @@ impl<'a> Catalog<'a> {
         match self.view {
             view::ENDPOINTS => self.endpoints(meta),
             view::NODE_ENDPOINTS => self.node_endpoints(meta),
+            view::OWNER => self.owner(meta),
             view::ALIAS => self.json_reply(meta, ["", ""], self.aliased(), |(status, check), out| {
                 out.raw(status.as_str()).raw(" ").raw(&check);
             }),

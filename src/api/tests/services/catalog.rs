@@ -396,7 +396,7 @@ fn a_reader_of_a_service_sees_no_text_of_its_nodes_checks() {
 }
 
 #[test]
-fn dns_follows_a_host_name_for_each_tag() {
+fn dns_follows_the_host_name_of_each_instance() {
     let mut world = world();
     for nth in 0..40 {
         let (address, tag) = (format!("db{nth}.node.consul"), format!("t{}", nth % 20));
@@ -405,8 +405,26 @@ fn dns_follows_a_host_name_for_each_tag() {
     }
     let body = world.dns_reply(&ask(view::ENDPOINTS, "db"));
     let followed = Endpoints::parse(&body).unwrap().hosts.followed;
-    let is_followed = |nth: usize| followed.iter().any(|it| it.host == format!("db{nth}.node.consul"));
-    assert!((0..20).all(|nth| is_followed(nth) || is_followed(nth + 20)) && followed.len() < 40);
+    assert!((0..40).all(|nth| followed.iter().any(|it| it.host == format!("db{nth}.node.consul"))));
+}
+
+#[test]
+fn dns_gets_the_owner_of_an_address_and_metadata_as_far_as_it_may_read() {
+    let mut world = world();
+    let service = json!({ "Service": "db", "Address": "fd00:0::1" });
+    let node = json!({ "Node": "rds", "Address": "192.0.2.9", "NodeMeta": { "a": "b" }, "Service": service });
+    world.change_catalog("register", node);
+    let blind = world.token_with(1, "namespace \"default\" {\n service \"web\" { policy = \"read\" }\n}");
+    for (address, owner) in [("192.0.2.9", "rds.node"), ("fd00::1", "db.service"), ("192.0.2.8", "")] {
+        let mut request = ask(view::OWNER, address);
+        assert_eq!(Endpoints::parse(&world.dns_reply(&request)).unwrap().owner, owner);
+        request.query.auth_token.clone_from(&blind);
+        assert_eq!(Endpoints::parse(&world.dns_reply(&request)).unwrap().owner, "");
+    }
+    for (has_meta, pairs) in [(false, &[][..]), (true, &[("a", "b")])] {
+        let body = world.dns_reply(&CatalogRequest { has_meta, ..ask(view::NODE_ENDPOINTS, "rds") });
+        assert_eq!(Endpoints::parse(&body).unwrap().meta, pairs);
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
 use crate::config::recursion::RecursionOptions;
 use crate::console::log_line;
-use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, Verdict};
+use crate::edge::consul::settings::{CONSUL_UDP_ANSWER_LIMIT, ConsulSettings, Finding, Mode, Verdict};
 use crate::edge::enrolment::store::Credentials;
 use crate::edge::net::own_address::{machine_addresses, route_source};
 use crate::edge::node::services_dir;
@@ -175,9 +175,14 @@ impl TakeOver {
         // A template is evaluated only now. An agent without an address finds this one itself, also after it has changed.
         let routed = servers.iter().filter_map(|server| route_source(server.parse::<SocketAddr>().ok()?.ip()).ok());
         let is_routed = consul.has_address_template && routed.into_iter().any(|own| Some(own) == consul.address);
+        let mut zone = consul.zone.clone();
+        // An editor need not repeat a mere default of Consul's.
+        if machine.is_edited() && zone.udp_answer_limit == CONSUL_UDP_ANSWER_LIMIT {
+            zone.udp_answer_limit = plan.agent.zone.udp_answer_limit;
+        }
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
-            zone: consul.zone.clone(),
+            zone,
             switched_on: consul.switched_on.clone(),
             recursion: recursion(&consul.recursion, &plan.agent.recursion, machine.is_edited()),
             address: if is_routed && !machine.is_edited() { None } else { consul.address.or(plan.agent.address) },

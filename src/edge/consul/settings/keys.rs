@@ -128,8 +128,6 @@ impl Translator<'_> {
             ("listen.dns", list(&agent.dns)),
             ("consul.open", true.to_string()),
             ("consul.ui", agent.process.has_ui.to_string()),
-            ("dns.domain", quoted(&agent.zone.domain)),
-            ("dns.ttl", format!("{}s", agent.zone.ttl_seconds)),
             ("dns.recursors", list(&agent.recursion.recursors)),
             ("dns.recursor_timeout", format!("{}ms", agent.recursion.timeout.as_millis())),
             ("node.allow_commands", agent.allows_commands.to_string()),
@@ -139,6 +137,7 @@ impl Translator<'_> {
         ] {
             self.set(key, value);
         }
+        agent.zone.keys().into_iter().for_each(|(key, value)| self.set(key, value));
         agent.switched_on.iter().for_each(|key| self.set(key, true));
         agent.process.limits.iter().for_each(|(key, value)| self.set(key, value));
     }

@@ -17,4 +17,4 @@ mod values;
 pub(crate) use self::access::{LocalTokens, is_storable};
 pub(crate) use self::read::Finding;
 pub(crate) use self::table::{Mode, Verdict, switches};
-pub(crate) use self::values::{ConsulSettings, quoted};
+pub(crate) use self::values::{CONSUL_UDP_ANSWER_LIMIT, ConsulSettings, quoted};

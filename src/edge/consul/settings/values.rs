@@ -9,7 +9,7 @@ use super::access::Acls;
 use super::process::Process;
 use super::read::{Finding, Given, Reader};
 use super::table::{Mode, Verdict};
-use crate::base::service::zone::{ZoneOptions, parse_domain};
+use crate::base::service::zone::{ANSWER_LIMIT_MAX, SOA_SECONDS, SOA_SECONDS_MAX, ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
 use crate::config::consul::{ConsulTls, parse_ip};
 use crate::config::recursion::{RECURSORS_MAX, RecursionOptions, TIMEOUTS, parse_recursor};
@@ -20,6 +20,9 @@ use crate::edge::node::services_dir;
 /// Consul's default ports for its API and for DNS.
 const CONSUL_HTTP_PORT: u16 = 8500;
 const CONSUL_DNS_PORT: u16 = 8600;
+/// Consul's default for `udp_answer_limit`. getaddrinfo sorts an answer, so it would always choose the same address from
+/// a complete one.
+pub(crate) const CONSUL_UDP_ANSWER_LIMIT: usize = 3;
 /// The longest TTL that `dns.ttl` takes.
 const TTL_MAX: Duration = Duration::from_secs(86_400);
 
@@ -118,7 +121,7 @@ impl Reader {
 
     fn settings(&mut self) -> ConsulSettings {
         let address_path = if self.get("advertise_addr").is_some() { "advertise_addr" } else { "bind_addr" };
-        let domain = self.text_for("domain", "dns.domain").and_then(|domain| parse_domain(&domain).ok());
+        let zone = self.zone();
         let (https, tls) = self.https().unwrap_or_default();
         let Listeners { addresses: http, socket } = self.listeners("http", CONSUL_HTTP_PORT);
         let is_server = self.switch("server").unwrap_or(self.is_dev);
@@ -131,10 +134,7 @@ impl Reader {
             // Consul 1.7.3 shows the datacenter in lower case.
             datacenter: self.text_for("datacenter", "datacenter").map(|name| name.to_ascii_lowercase()),
             meta: self.meta(),
-            zone: ZoneOptions {
-                domain: domain.unwrap_or(ZoneOptions::default().domain),
-                ttl_seconds: self.ttl_seconds(),
-            },
+            zone,
             switched_on: super::switches().filter(|(path, _)| self.is_on(path)).map(|(_, key)| key).collect(),
             recursion: RecursionOptions {
                 recursors: self.recursors(),
@@ -167,6 +167,28 @@ impl Reader {
             }
         }
         meta
+    }
+
+    fn zone(&mut self) -> ZoneOptions {
+        let domain = self.text_for("domain", "dns.domain").and_then(|domain| parse_domain(&domain).ok());
+        let mut number = |name: &str, most: u64| {
+            self.value(&format!("dns_config.{name}"), "a whole number", |text| {
+                Some(text.parse::<u64>().ok()?.min(most))
+            })
+        };
+        let [a_record_limit, udp_answer_limit] =
+            ["a_record_limit", "udp_answer_limit"].map(|name| number(name, ANSWER_LIMIT_MAX).map(|it| it as usize));
+        let mut soa_seconds = SOA_SECONDS;
+        for (name, seconds) in ["soa.refresh", "soa.retry", "soa.expire", "soa.min_ttl"].iter().zip(&mut soa_seconds) {
+            *seconds = number(name, SOA_SECONDS_MAX).map_or(*seconds, |it| it as u32);
+        }
+        ZoneOptions {
+            domain: domain.unwrap_or(ZoneOptions::default().domain),
+            ttl_seconds: self.ttl_seconds(),
+            a_record_limit: a_record_limit.unwrap_or(0),
+            udp_answer_limit: udp_answer_limit.unwrap_or(CONSUL_UDP_ANSWER_LIMIT),
+            soa_seconds,
+        }
     }
 
     /// Returns the shortest TTL that a service can have, so that no resolver keeps one longer than before.

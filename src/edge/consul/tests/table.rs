@@ -37,6 +37,7 @@ fn sample(row: &Setting) -> (&'static str, String) {
         "acl.enabled" | "acl_datacenter" => ("true", "retry_join = \"a\"".to_owned()),
         "encrypt" => ("YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=", String::new()),
         "log_level" => ("debug", String::new()),
+        path if path.starts_with("dns_config.soa.") || path.ends_with("_limit") => ("9", String::new()),
         path if path.contains("addr") || ["retry_join", "recursors"].contains(&path) => ("10.0.0.9", String::new()),
         path if path.ends_with("_time") || path.ends_with("_timeout") || path.contains("ttl") => ("9s", String::new()),
         path if path.starts_with("limits.") => ("600000", String::new()),

@@ -23,12 +23,17 @@ fn a_later_file_wins_and_blocks_are_merged() {
     let first = "node_name = \"a\"\nnode_meta { Rack = \"r1\" os = \"x\" }\nports { http = 1 dns = 2 }";
     let second = r#"{"Node_Name": "b", "node_meta": [{"Rack": 4}], "ports": {"DNS": "53"}, "datacenter": "East",
             "domain": "Shop.Internal.", "enable_local_script_checks": true, "server": false,
-            "dns_config": {"service_ttl": {"*": "5s"}, "node_ttl": "5s", "enable_truncate": true}}"#;
+            "dns_config": {"service_ttl": {"*": "5s"}, "node_ttl": "5s", "enable_truncate": true,
+                           "a_record_limit": 2, "soa": {"retry": 7, "min_ttl": 8}}}"#;
     let settings = read(&[first, second]);
     assert_eq!((settings.name.as_deref(), settings.datacenter.as_deref()), (Some("b"), Some("east")));
     assert_eq!(format!("{:?}", settings.meta), r#"{"Rack": "4", "os": "x"}"#);
     assert_eq!(addresses(&settings), "[127.0.0.1:1] [127.0.0.1:53] None");
-    assert_eq!(settings.zone, ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5 });
+    let (domain, soa_seconds) = ("shop.internal".into(), [3600, 7, 86_400, 8]);
+    assert_eq!(
+        settings.zone,
+        ZoneOptions { domain, ttl_seconds: 5, a_record_limit: 2, udp_answer_limit: 3, soa_seconds }
+    );
     assert_eq!(settings.switched_on, ["dns.truncate"]);
     assert!(settings.allows_commands && !settings.is_server && settings.losses().count() == 0);
 }

@@ -33,13 +33,26 @@ pub(crate) enum AgentCall {
     Join(String),
     /// Leaves the cluster, and stops the process.
     Leave,
-    /// Sets the default token, or ends such an order if it is empty.
-    SetToken(Token),
+    SetToken(TokenOrders),
     /// Only asks whether the caller may read the metrics of the process.
     #[default]
     ReadMetrics,
     /// Answers with this JSON, which loses its `Meta` unless the caller may read the node or the agent.
     ReadSelf(serde_json::Value),
+}
+
+/// The tokens that `agent/token/` sets. An empty one ends an earlier order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TokenOrders {
+    pub(crate) default: Option<Token>,
+    pub(crate) dns: Option<Token>,
+}
+
+impl TokenOrders {
+    /// Returns these orders, and the `earlier` ones for the other tokens.
+    pub(crate) fn or(self, earlier: TokenOrders) -> TokenOrders {
+        TokenOrders { default: self.default.or(earlier.default), dns: self.dns.or(earlier.dns) }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -99,7 +112,8 @@ mod tests {
 
     #[test]
     fn a_question_has_the_names_of_0_1_4_and_no_secret_of_its_call() {
-        let call = AgentCall::SetToken(Token("the secret".into()));
+        let call =
+            AgentCall::SetToken(TokenOrders { default: Some(Token("the secret".into())), ..TokenOrders::default() });
         let body = AgentRequest { call, id: "n1".into(), ..AgentRequest::default() }.question().to_bytes();
         assert_eq!(["Op", "ID", "NodeID"].map(|name| text_at(&body, &[name])), ["set-token", "n1", ""].map(Some));
         assert!(!String::from_utf8_lossy(&body).contains("the secret"));

@@ -1,6 +1,6 @@
-//! Decides which token is the agent's default one, and keeps the facts for that in a file in `node.state_dir`.
+//! Decides which token is the agent's default one and which DNS uses, and keeps the facts for that in `node.state_dir`.
 //!
-//! A token from `agent/token/default` wins. Without one, the configured token applies. A machine that has moved from
+//! A token from `agent/token/` wins. Without one, the configured token applies. A machine that has moved from
 //! Consul has that token in two places, Consul's files and the copy that `join` has made, and the later change counts.
 
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::from_consul::{Record, token_files};
 use super::services_dir;
 use super::state_dir::{read_stored, write_json};
+use crate::api::service::agent_call::TokenOrders;
 use crate::base::secret::Token;
 use crate::config::Config;
 use crate::edge::consul::settings::{ConsulSettings, LocalTokens, Mode, Verdict};
@@ -26,8 +27,10 @@ const HIDDEN: &str = "the default token that was set through agent/token/default
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Stored {
     format: u32,
-    /// The token that was set through the API; empty for none.
+    /// The default token and the one for DNS that were set through the API; empty for none.
     of_api: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    dns_of_api: String,
     /// The default token and the one for DNS.
     in_files: [Followed; 2],
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,8 +41,8 @@ struct Stored {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct InheritedDns {
     token: String,
-    /// The digest of the token for DNS in the settings at that time. No route clears the inherited token, so it ends
-    /// when this one changes.
+    /// The digest of the token for DNS in the settings at that time. The inherited token ends when this one changes,
+    /// or with a call of `agent/token/dns`.
     hides: String,
 }
 
@@ -111,24 +114,31 @@ fn of_consuls_files(config: &Config) -> Option<LocalTokens> {
     (is_whole && consul.acls.are_on()).then(|| consul.acls.local.in_force(&LocalTokens::default()))
 }
 
-/// Returns the default token and the one for DNS, given the `configured` ones. `order` is a new token from the API.
+/// Returns the default token and the one for DNS, given the `configured` ones. `orders` are new tokens from the API.
 ///
 /// # Errors
-/// The stored facts cannot be read, or `order` cannot be stored.
+/// The stored facts cannot be read, or an order cannot be stored.
 pub(in crate::edge) fn in_force(
     config: &Config,
     configured: [&Token; 2],
-    order: Option<&Token>,
+    orders: &TokenOrders,
 ) -> Result<[Token; 2], String> {
     let state_dir = &config.node.state_dir;
     let before = Stored::read(state_dir)?;
-    let mut stored = Stored { of_api: order.map_or(&before.of_api, |token| &token.0).clone(), ..before.clone() };
+    let (order, mut stored) = (orders.default.as_ref(), before.clone());
+    if let Some(token) = order {
+        stored.of_api.clone_from(&token.0);
+    }
+    if let Some(token) = &orders.dns {
+        (stored.dns_of_api, stored.inherited_dns) = (token.0.clone(), None);
+    }
     let (mut tokens, mut hides) = (configured.map(|token| token.0.clone()), false);
     if let Some(record) = Record::read(state_dir)?
         && let Some(files) = of_consuls_files(config).or_else(|| before.last_in_files())
     {
         let unpins = order.is_some_and(|token| token.0.is_empty());
         let is_pinned = [!record.tokens.default.is_empty(), !record.tokens.dns.is_empty()];
+        let unpins_dns = is_pinned[1] && orders.dns.as_ref().is_some_and(|token| token.0.is_empty());
         // DNS had the default token unless it had one of its own.
         let follows = tokens[0] == tokens[1] && files.default == files.dns;
         let (in_files, copies) = ([&files.default, &files.dns], token_files(state_dir));
@@ -136,7 +146,8 @@ pub(in crate::edge) fn in_force(
         // An editor may have chosen another file.
         for nth in (0..2).filter(|nth| sources[*nth].as_ref().is_none_or(|file| *file == copies[*nth])) {
             let pair = (in_files[nth].as_str(), configured[nth].0.as_str());
-            let (is_pinned, unpins) = (is_pinned[nth] || (follows && is_pinned[0]), unpins && (nth == 0 || follows));
+            let is_pinned = is_pinned[nth] || (follows && is_pinned[0]);
+            let unpins = if nth == 0 { unpins } else { unpins_dns || (unpins && follows) };
             stored.in_files[nth].follow(pair, is_pinned, unpins).clone_into(&mut tokens[nth]);
         }
         hides = is_pinned[0] && !["", &tokens[0]].contains(&&*files.default);
@@ -153,13 +164,16 @@ pub(in crate::edge) fn in_force(
     if let Some(inherited) = &stored.inherited_dns {
         tokens[1].clone_from(&inherited.token);
     }
+    if !stored.dns_of_api.is_empty() {
+        tokens[1].clone_from(&stored.dns_of_api);
+    }
     if hides && order.is_none() {
         log::warn!("{HIDDEN}");
     }
     if stored != before
         && let Err(why) = stored.write(state_dir)
     {
-        if order.is_some() {
+        if *orders != TokenOrders::default() {
             return Err(why);
         }
         log::warn!("{why}");
@@ -197,7 +211,8 @@ mod tests {
             let text = format!("acl {{ enabled = true tokens {{ default = {in_files} }} }}");
             fs::write(self.0.path().join("consul.d/a.hcl"), text).unwrap();
             let (configured, order) = (Token(configured.to_owned()), order.map(|it| Token(it.to_owned())));
-            in_force(&self.1, [&configured; 2], order.as_ref()).unwrap().map(|token| token.0).concat()
+            let orders = TokenOrders { default: order, ..TokenOrders::default() };
+            in_force(&self.1, [&configured; 2], &orders).unwrap().map(|token| token.0).concat()
         }
     }
 
@@ -247,7 +262,20 @@ mod tests {
         fs::write(moved.0.path().join(FILE), fixture).unwrap();
         for (configured, expected) in [(["a", "a"], "ad"), (["b", "b"], "bd"), (["b", "c"], "bc"), (["b", "b"], "bb")] {
             let configured = configured.map(|token| Token(token.to_owned()));
-            assert_eq!(in_force(&moved.1, configured.each_ref(), None).unwrap().map(|it| it.0).concat(), expected);
+            let found = in_force(&moved.1, configured.each_ref(), &TokenOrders::default()).unwrap();
+            assert_eq!(found.map(|it| it.0).concat(), expected);
+        }
+    }
+
+    #[test]
+    fn a_dns_token_from_the_api_wins_until_it_is_cleared_and_ends_an_inherited_one() {
+        let (moved, configured) = (Moved::new(""), Token("a".to_owned()));
+        let fixture = include_bytes!("../../../tests/released/node/default-token-1-dns");
+        fs::write(moved.0.path().join(FILE), fixture).unwrap();
+        for (default, dns, expected) in [(None, Some("x"), "ax"), (Some("y"), None, "yx"), (None, Some(""), "yy")] {
+            let [default, dns] = [default, dns].map(|order| order.map(|it: &str| Token(it.to_owned())));
+            let found = in_force(&moved.1, [&configured; 2], &TokenOrders { default, dns }).unwrap();
+            assert_eq!(found.map(|it| it.0).concat(), expected);
         }
     }
 

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use rustix::process::geteuid;
 
 use crate::agent::io::SaveError;
+use crate::api::service::agent_call::TokenOrders;
 use crate::base::service::Probe;
 use crate::config::Config;
 use crate::server::io::{KnownServers, NodeInput, NodeOutput, NodeSetup, Token};
@@ -91,9 +92,9 @@ impl NodeFiles {
         &mut self,
         config: &Config,
         configured: [&Token; 2],
-        order: Option<&Token>,
+        orders: &TokenOrders,
     ) -> Result<[Token; 2], String> {
-        self.lent_tokens = default_token::in_force(config, configured, order)?;
+        self.lent_tokens = default_token::in_force(config, configured, orders)?;
         if config.like_consul.is_consul_agent && config.node.token_file.is_none() {
             let all = [&config.given.node, &self.lent_tokens[0], &config.given.agent];
             self.service_token = all.into_iter().find(|token| !token.0.is_empty()).cloned();

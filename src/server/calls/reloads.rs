@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::api::outcome::{Reply, ReplyResult};
-use crate::api::service::agent_call::AgentCall;
+use crate::api::service::agent_call::{AgentCall, TokenOrders};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::server::calls::audit;
 use crate::server::context::{Next, ServerContext};
-use crate::server::io::{Output, ServicesReload, Token};
+use crate::server::io::{Output, ServicesReload};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
@@ -39,8 +39,8 @@ pub(in crate::server) struct Reloads {
     next_for_services: Vec<CallId>,
     /// The work that the waiting calls ask of the next reload.
     next: ServicesReload,
-    /// Whether the last reload that has begun stores a token.
-    has_token: bool,
+    /// The tokens that the last reload that has begun stores.
+    storing: TokenOrders,
 }
 
 impl Reloads {
@@ -86,15 +86,15 @@ impl Reloads {
         self.await_services_reload(cx, id);
     }
 
-    /// Starts to store the token of `agent/token/default`, and leaves the call waiting.
-    pub(in crate::server) fn set_default_token(&mut self, cx: &mut ServerContext<'_>, id: CallId, token: Token) {
-        self.next.default_token = Some(token);
+    /// Starts to store a token of `agent/token/`, and leaves the call waiting.
+    pub(in crate::server) fn set_tokens(&mut self, cx: &mut ServerContext<'_>, id: CallId, orders: TokenOrders) {
+        self.next.tokens = orders.or(std::mem::take(&mut self.next.tokens));
         self.await_services_reload(cx, id);
     }
 
-    /// Whether the reload in progress stores a token of `agent/token/default`.
-    pub(in crate::server) fn is_setting_token(&self) -> bool {
-        self.for_services.is_some() && self.has_token
+    /// Returns the tokens that the reload in progress stores.
+    pub(in crate::server) fn token_orders(&self) -> Option<&TokenOrders> {
+        self.for_services.as_ref().map(|_| &self.storing)
     }
 
     fn await_services_reload(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
@@ -109,7 +109,7 @@ impl Reloads {
     fn start_services_reload(&mut self, cx: &mut ServerContext<'_>) {
         let (served, next) = (&mut self.for_services, &mut self.next_for_services);
         if served.is_none() && !next.is_empty() {
-            (*served, self.has_token) = (Some(std::mem::take(next)), self.next.default_token.is_some());
+            (*served, self.storing) = (Some(std::mem::take(next)), self.next.tokens.clone());
             cx.outputs.output(Output::ReloadServices(std::mem::take(&mut self.next)));
         }
     }

@@ -19,6 +19,7 @@ use log::Level;
 pub(crate) use self::jobs::{Job, JobOutcome, Work};
 use crate::api::acl::jwt::keys::KeySource;
 use crate::api::auth::identity::Signer;
+use crate::api::service::agent_call::TokenOrders;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
@@ -380,8 +381,8 @@ pub struct TlsStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServicesReload {
     pub(crate) reads_services: bool,
-    /// A token from `agent/token/default`, to be stored first.
-    pub(crate) default_token: Option<Token>,
+    /// The tokens to be stored first.
+    pub(crate) tokens: TokenOrders,
 }
 
 /// An action that the server asks the I/O layer to perform.

@@ -1,8 +1,8 @@
-//! Consul's routes that change an agent itself: by which machines join and leave, and get a default token.
+//! Consul's routes that change an agent itself: by which machines join and leave, and get their tokens.
 
 use crate::api::http::reply::refusal;
 use crate::api::http::router::PlanResult;
-use crate::api::service::agent_call::AgentCall;
+use crate::api::service::agent_call::{AgentCall, TokenOrders};
 use crate::base::secret::Token;
 use crate::wire::body::agentless::ForceLeaveRequest;
 use crate::wire::body::operator::RaftPeerRequest;
@@ -27,15 +27,21 @@ impl ConsulRequest<'_> {
         self.call_about_agent(AgentCall::Leave)
     }
 
-    pub(super) fn set_default_token(&self) -> PlanResult {
+    /// Plans a route below `agent/token/`, whose token has this `place` among the orders.
+    pub(super) fn set_token(&self, place: fn(&mut TokenOrders) -> &mut Option<Token>) -> PlanResult {
         let token = registration::parse(&self.request.body, |object| object.text("Token"))?;
         if token.len() >= TOKEN_BYTES_MAX || token.contains(char::is_control) {
             return Err(refusal(400, &format!("Token must be one line of less than {TOKEN_BYTES_MAX} bytes")));
         }
         if !self.info.has_node {
-            return Err(refusal(501, "this process has no node agent; its default token is that of consul.token_file"));
+            return Err(refusal(
+                501,
+                "this process has no node agent; its tokens are in consul.token_file and dns.token_file",
+            ));
         }
-        self.call_about_agent(AgentCall::SetToken(Token(token)))
+        let mut orders = TokenOrders::default();
+        *place(&mut orders) = Some(Token(token));
+        self.call_about_agent(AgentCall::SetToken(orders))
     }
 
     pub(super) fn call_about_agent(&self, call: AgentCall) -> PlanResult {

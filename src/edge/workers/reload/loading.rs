@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rustix::process::geteuid;
 
+use crate::api::service::agent_call::TokenOrders;
 use crate::base::size::{TEXT_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::config::consul::{ConsulSources, GivenSecrets};
@@ -94,7 +95,7 @@ impl ServiceFiles {
     pub(super) fn read(
         source: &ConfigReader,
         (mut config, mut files): (Config, NodeFiles),
-        ServicesReload { reads_services, default_token }: ServicesReload,
+        ServicesReload { reads_services, tokens }: ServicesReload,
     ) -> Result<ServiceFiles, Vec<String>> {
         let mut warnings = Vec::new();
         // The tokens of `holdfastd agent` are among its settings.
@@ -112,7 +113,7 @@ impl ServiceFiles {
             warnings.extend(config.node.warnings());
         }
         let [default, dns] = configured_tokens(&config)?;
-        files.settle_tokens(&config, [&default, &dns], default_token.as_ref()).map_err(|why| vec![why])?;
+        files.settle_tokens(&config, [&default, &dns], &tokens).map_err(|why| vec![why])?;
         Ok(ServiceFiles { node: config.node, given: config.given, files, warnings })
     }
 }
@@ -135,7 +136,7 @@ impl LoadedConfig {
     pub(in crate::edge) fn settle_tokens(&mut self) -> Result<(), String> {
         if let Some(files) = &mut self.node {
             [self.consul_token, self.dns_token] =
-                files.settle_tokens(&self.config, [&self.consul_token, &self.dns_token], None)?;
+                files.settle_tokens(&self.config, [&self.consul_token, &self.dns_token], &TokenOrders::default())?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Dispatch for node agents only: Consul's `agent/join`, `agent/leave` and `agent/token/default`.
+//! Dispatch for node agents only: Consul's `agent/join`, `agent/leave` and `agent/token/`.
 //!
 //! The agent decides who may make these calls, and passes them on to the server in its process, if there is one. A call is
 //! answered once the table of servers shows its effect.
@@ -81,9 +81,9 @@ impl Server {
         if let Some(text) = refusal {
             return self.end_membership_call(now, id, Err(with_status(403, text)));
         }
-        if let AgentCall::SetToken(token) = request.call {
+        if let AgentCall::SetToken(orders) = request.call {
             return match permissions.has_acls {
-                true => self.reloads.set_default_token(context!(self, now), id, token),
+                true => self.reloads.set_tokens(context!(self, now), id, orders),
                 false => self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled"))),
             };
         }

@@ -77,7 +77,9 @@ impl Server {
         if let Some((relay, setup)) = self.settings.relay.as_mut().zip(result.as_ref().ok()) {
             relay.node = Some(Arc::clone(setup));
             self.http.info.consul_token.0.clone_from(&setup.default_token.0);
-            let is_ordered = self.reloads.is_setting_token() && setup.dns_token == setup.default_token;
+            let is_ordered = self.reloads.token_orders().is_some_and(|orders| {
+                orders.dns.is_some() || (orders.default.is_some() && setup.dns_token == setup.default_token)
+            });
             self.reload_dns_token(now, setup.dns_token.clone(), is_ordered);
             self.with_agent(now, |agent, cx, links| agent.reload(cx, links));
             self.health.check_soon();

@@ -68,6 +68,26 @@ fn instances_without_a_token_follow_the_default_one() {
 }
 
 #[test]
+fn dns_takes_a_token_of_its_own_at_once_and_keeps_it_until_it_is_cleared() {
+    let (rpc, dir) = (own_address(), tempfile::tempdir().unwrap());
+    let (mut agent, root) = start_with_policy(rpc, dir.path(), &[]);
+    let (secret, _) = new_token(&root);
+    let set = |caller: &Consul, secret: &str| {
+        caller.request("PUT", "agent/token/dns", json!({ "Token": secret }).to_string()).status
+    };
+    assert_eq!(register(&root, "web", 7), 200);
+    until_dig(&agent, "web", Err(3));
+    assert_eq!((set(&Consul::of(&agent), &secret), set(&root, &secret)), (403, 200));
+    until_dig(&agent, "web", Ok(vec![7]));
+    assert_eq!(register(&Consul::of(&agent), "db", 8), 403, "the API must not lend that token");
+    agent.stop();
+    let (agent, root) = start_with_policy(rpc, dir.path(), &[]);
+    until_dig(&agent, "web", Ok(vec![7]));
+    assert_eq!(set(&root, ""), 200);
+    until_dig(&agent, "web", Err(3));
+}
+
+#[test]
 fn a_deleted_token_changes_nothing_but_a_ttl() {
     let dir = tempfile::tempdir().unwrap();
     let (_agent, root) = start_with_policy(own_address(), dir.path(), &[]);

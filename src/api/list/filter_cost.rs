@@ -46,7 +46,7 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// Compiles a regular expression, and takes its memory from `bytes_left`.
+    /// Compiles one of Go's regular expressions, and takes its memory from `bytes_left`.
     ///
     /// # Errors
     /// A one-line message if the expression is invalid or too large, alone or with those before it. One that is too
@@ -57,11 +57,12 @@ impl Pattern {
             let mib = PATTERNS_BYTES_MAX >> 20;
             format!("the regular expressions need more than {mib} MiB together: use fewer or simpler ones")
         };
+        let source = with_ascii_classes(text);
         let mut limits = SIZE_LIMITS.into_iter().peekable();
         while let Some(size_limit) = limits.next() {
             // Each attempt parses the text again.
-            *bytes_left = bytes_left.checked_sub(parsing_bytes(text)).ok_or_else(|| too_large(bytes_left))?;
-            match RegexBuilder::new(text).size_limit(size_limit).dfa_size_limit(2 * size_limit).build() {
+            *bytes_left = bytes_left.checked_sub(parsing_bytes(&source)).ok_or_else(|| too_large(bytes_left))?;
+            match RegexBuilder::new(&source).size_limit(size_limit).dfa_size_limit(2 * size_limit).build() {
                 Ok(regex) => {
                     let is_one_pass = regex.captures_len() > 1 || text.contains(r"\b") || text.contains(r"\B");
                     let one_pass = if is_one_pass { ONE_PASS_BYTES_MAX.min(32 * size_limit) } else { 0 };
@@ -92,12 +93,33 @@ impl Pattern {
     }
 }
 
+/// Spells out `\w`, `\d`, `\s` and `\b`, which are ASCII in Go. The regex crate would take them from all of Unicode,
+/// where a few repetitions exceed the limit on an automaton. It lets these classes stand inside another.
+fn with_ascii_classes(text: &str) -> String {
+    let (mut source, mut characters) = (String::with_capacity(text.len()), text.chars());
+    while let Some(character) = characters.next() {
+        match (character == '\\').then(|| characters.next()).flatten() {
+            None => source.push(character),
+            Some('w') => source.push_str("[0-9A-Za-z_]"),
+            Some('W') => source.push_str("[^0-9A-Za-z_]"),
+            Some('d') => source.push_str("[0-9]"),
+            Some('D') => source.push_str("[^0-9]"),
+            Some('s') => source.push_str(r"[\t\n\f\r ]"),
+            Some('S') => source.push_str(r"[^\t\n\f\r ]"),
+            Some('b') => source.push_str(r"(?-u:\b)"),
+            Some('B') => source.push_str(r"(?-u:\B)"),
+            Some(escaped) => source.extend([character, escaped]),
+        }
+    }
+    source
+}
+
 /// Returns the charge for parsing an expression. The limits of the regex crate apply only afterwards.
 fn parsing_bytes(text: &str) -> usize {
-    let classes = text.as_bytes().windows(2).filter(|pair| pair[0] == b'\\' && b"pPwWdDsS".contains(&pair[1])).count();
+    let classes = text.as_bytes().windows(2).filter(|pair| pair[0] == b'\\' && b"pP".contains(&pair[1])).count();
     let has_flag = |rest: &str| rest.split([':', ')']).next().is_some_and(|flags| flags.contains('i'));
     let may_be_wide = !text.is_ascii()
-        || [r"\p", r"\P", r"\W", r"\S", r"\D", r"\x", r"\u", r"\U", "[^", ":^"].iter().any(|sign| text.contains(sign));
+        || [r"\p", r"\P", r"\x", r"\u", r"\U", "[^", ":^"].iter().any(|sign| text.contains(sign));
     let folds = may_be_wide && text.split("(?").skip(1).any(has_flag);
     let folded =
         if folds { text.matches('[').count() + text.matches(r"\p").count() + text.matches(r"\P").count() } else { 0 };
@@ -158,8 +180,9 @@ mod tests {
         for (pattern, fit, too_many) in [
             ("^web-[0-9]+$", 200, 500),
             ("^(web|db)-.*$", 40, 400),
-            (r"\w+", 16, 400),
-            (r"\w{4}", 4, 6),
+            (r"^web-\w{6}$", 100, 500),
+            (r"\pL+", 16, 400),
+            (r"\pL{4}", 4, 6),
             ("(?i)^web-[a-z]+$", 100, 400),
             (r"(?i)[\x00-\x{10FFFF}]{0}", 1, 40),
         ] {
@@ -170,6 +193,22 @@ mod tests {
         }
         let error = any_of(&format!("Name matches `{}`", r"\pL".repeat(4000)), 1).unwrap_err();
         assert!(error.contains("more than 8 MiB together"), "{error}");
+    }
+
+    #[test]
+    fn classes_are_ascii_as_in_go_and_the_rest_is_unicode() {
+        for (pattern, fitting, other) in [
+            (r"^\w{1,63}$", "a_Z9", "é"),
+            (r"^[\w.-]+$", "a.b-c", "a/b"),
+            (r"^[\w-.]+$", "a.b-c", "a/b"),
+            (r"^[^\d\s]\W\D\S$", "٣é٣\u{a0}", "3é٣x"),
+            (r"\bweb\B", "éweb1", "éwebé"),
+            (r"^\\w.$", r"\wé", "aé"),
+        ] {
+            let compiled = Pattern::parse(pattern, &mut { PATTERNS_BYTES_MAX }).unwrap();
+            let matches = [fitting, other].map(|text| compiled.is_match(text.as_bytes(), &Meter::default()));
+            assert_eq!(matches, [Ok(true), Ok(false)], "{pattern}");
+        }
     }
 
     #[test]

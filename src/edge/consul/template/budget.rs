@@ -51,10 +51,7 @@ impl Budget {
 
     /// Compiles a regular expression. Also returns `None` if it is invalid.
     pub(super) fn compile(&mut self, text: &str) -> Option<Pattern> {
-        // In Go, `\w` is ASCII. With all of Unicode, a few repetitions of it exceed the limit on an automaton.
-        let needs_unicode = !text.is_ascii() || text.contains(r"\p") || text.contains(r"\P");
-        let flags = if needs_unicode { "" } else { "(?-u)" };
-        let pattern = Pattern::parse(&format!("{flags}{text}"), &mut self.patterns_bytes);
+        let pattern = Pattern::parse(text, &mut self.patterns_bytes);
         self.require(self.patterns_bytes > 0)?;
         pattern.ok()
     }

@@ -80,6 +80,8 @@ pub(crate) const NOT_ENROLLED: &str = "not enrolled";
 
 /// Error text for a caller that lacks a permission. Nomad's clients compare it exactly.
 pub(crate) const PERMISSION_DENIED: &str = "Permission denied";
+/// The denial of an unknown or expired token behind Consul's routes. Consul's clients look for the first words.
+pub(crate) const ACL_NOT_FOUND: &str = "ACL not found: Permission denied";
 
 /// Error text of a leader that has not caught up.
 pub(crate) const NOT_READY: &str = "Not ready to serve consistent reads";

@@ -18,7 +18,7 @@ use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
-use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
+use crate::wire::class::{ACL_NOT_FOUND, ErrorKind, PERMISSION_DENIED};
 use crate::wire::patch::has_field;
 
 use super::identity::{Identity as SignedIdentity, Verification};
@@ -248,9 +248,9 @@ pub(in crate::api) fn identify_for_consul(
 /// Like [`access`], for the methods behind Consul's routes.
 ///
 /// # Errors
-/// As there.
+/// [`ACL_NOT_FOUND`] for an unknown or expired token.
 pub(in crate::api) fn consul_access(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
-    identify_for_consul(auth_token, state, ctx).map_err(|_| DENIED)
+    identify_for_consul(auth_token, state, ctx).map_err(|_| HandlerError::fixed(ErrorKind::Denied, ACL_NOT_FOUND))
 }
 
 /// The field of a request by which the web page at Consul's port asks to be shown what the catalog shows to its token.
@@ -331,6 +331,11 @@ pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bo
         && !auth_token.is_empty()
         && auth_token != ANONYMOUS_SECRET
         && identify(auth_token, state, ctx).is_err_and(|error| error != AuthError::Expired)
+}
+
+/// Returns the text with which Consul's port denies a call with this token.
+pub(crate) fn denial_for_consul(auth_token: &str, state: &State, ctx: &Ctx) -> &'static str {
+    identify_for_consul(auth_token, state, ctx).map_or(ACL_NOT_FOUND, |_| PERMISSION_DENIED)
 }
 
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would

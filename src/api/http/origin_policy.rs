@@ -9,6 +9,7 @@
 use crate::api::methods;
 use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
+use crate::wire::methods::ConsulLogin;
 
 use super::{HttpInfo, Plan, consul, query, ui};
 
@@ -106,6 +107,10 @@ pub(super) const BOOTSTRAP_REFUSED: &str =
 
 /// Whether a request is served although [`OriginPolicy::admit`] has refused it.
 pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, info: &HttpInfo) -> bool {
+    // A login brings a credential of its own, without which its handler shows nothing.
+    if matches!(plan, Plan::Call { method, .. } if method.is(ConsulLogin)) {
+        return true;
+    }
     if !may_have_token(request, info) {
         return info.visitors.acl_enabled && is_health_check(request);
     }

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use crate::api::audit::Extract;
-use crate::api::auth::access::may_be_allowed;
+use crate::api::auth::access::{denial_for_consul, may_be_allowed};
 use crate::api::http::reply::text_reply;
-use crate::api::http::{self as paths, HttpInfo, Plan, RenderOptions};
+use crate::api::http::{self as paths, HttpInfo, Plan, RenderOptions, Rendering};
 use crate::api::replay;
 use crate::api::{Access, Method};
 use crate::base::id::CallId;
@@ -27,7 +27,7 @@ use crate::server::conns::http_cache::compress;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::JobOutcome;
 use crate::server::io::work::{LargeRequest, ParsedRequest, Source};
-use crate::server::tables::calls::ActiveCall;
+use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::tables::parked::Query;
 use crate::server::waiting::holding;
 
@@ -122,7 +122,8 @@ pub(in crate::server) fn adopt(cx: &mut ServerContext<'_>, id: CallId, parsed: P
 /// Only current state can deny a token, because the token or its policy may just have been written. A follower
 /// therefore catches up first. A relay has no state, and a server knows nothing of the tokens of other regions.
 pub(in crate::server) fn check_token(cx: &mut ServerContext<'_>, id: CallId, known: RouteStatus) -> Option<Next> {
-    let active = cx.calls.active(id)?;
+    let (origin, active) = cx.calls.origin_and_active(id)?;
+    let is_consul = matches!(origin, Origin::Http { view, .. } if matches!(view.kind, Rendering::Consul(_)));
     let token = text_at(&active.query.body, &["AuthToken"]).unwrap_or_default();
     if known.is_relay
         || active.fields.region != cx.settings.region
@@ -131,7 +132,8 @@ pub(in crate::server) fn check_token(cx: &mut ServerContext<'_>, id: CallId, kno
         return None;
     }
     Some(if known.here || active.caught_up {
-        Next::refuse(ErrorKind::Denied, PERMISSION_DENIED)
+        let text = if is_consul { denial_for_consul(token, &cx.current_state.load(), cx.ctx) } else { PERMISSION_DENIED };
+        Next::refuse(ErrorKind::Denied, text)
     } else if known.elsewhere {
         holding::catch_up(cx, id)
     } else {

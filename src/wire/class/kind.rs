@@ -6,7 +6,7 @@
 use crate::base::words::words;
 
 use super::{
-    Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
+    ACL_NOT_FOUND, Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
 };
 
 words! {
@@ -102,6 +102,7 @@ const UNKNOWN_METHOD: &str = "rpc: can't find ";
 /// input never stands at the start of an error.
 const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("Permission denied: a relay ", ErrorKind::Denied),
+    (ACL_NOT_FOUND, ErrorKind::Denied),
     (EXPIRED_TOKEN, ErrorKind::ExpiredToken),
     ("failed to parse signed token", ErrorKind::MalformedToken),
     ("failed to verify signed token", ErrorKind::InvalidIdentity),

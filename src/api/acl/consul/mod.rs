@@ -19,7 +19,7 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::QueryMeta;
-use crate::wire::class::{ErrorKind, with_status};
+use crate::wire::class::{ACL_NOT_FOUND, ErrorKind, with_status};
 use crate::wire::methods::{ConsulAclRead, ConsulAclSelf};
 
 use self::authority::Authority;
@@ -110,8 +110,7 @@ pub(in crate::api) fn own(request: &Call<'_, ConsulAclSelf>, state: &State, ctx:
     let args = request.arguments()?;
     enabled(ctx)?;
     let secret = &args.query.auth_token;
-    // Consul's clients look for the first words.
-    let unknown = |_| HandlerError::new(ErrorKind::Denied, with_status(403, "ACL not found: Permission denied"));
+    let unknown = |_| HandlerError::new(ErrorKind::Denied, with_status(403, ACL_NOT_FOUND));
     let identity = identify_for_consul(secret, state, ctx).map_err(unknown)?.identity;
     let token = match (identity.consul_token(state), &identity) {
         (Some(token), _) => shown_token(token, state.consul_acl()),

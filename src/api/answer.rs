@@ -14,7 +14,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::VERSION;
-use crate::wire::body::query::{QueryMeta, QueryOptions};
+use crate::wire::body::query::{QueryMeta, QueryOptions, is_too_stale};
 use crate::wire::class::{Class, ErrorCode, ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::methods::{RpcMethod, Unary};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
@@ -240,6 +240,9 @@ pub(super) fn blocking_on_selection(
     answer: impl FnOnce(QueryMeta) -> HandlerResult,
 ) -> HandlerResult {
     let (index, seen) = (index.0.max(1), query.min_query_index);
+    if query.allow_stale && is_too_stale(request.body, &query_meta(ctx, index)) {
+        return Err(HandlerError::fixed(ErrorKind::TooStale, "No cluster leader has been heard within max_stale"));
+    }
     // The caller has seen a write that the database has lost. The reply needs a higher index than the caller's, or
     // clients would discard it.
     if let Some(skipped) = ctx.skipped_indexes.iter().find(|skipped| skipped.contains(&seen)) {

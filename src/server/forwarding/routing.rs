@@ -48,7 +48,8 @@ impl ActiveCall {
     ) -> Option<Fallback> {
         match self.query.method.access {
             // A server that has just started, or a key that is new: the leader has it, and this server gets it soon.
-            Access::Read if kind == ErrorKind::MissingKey => {
+            // The same holds for a state that is recent enough.
+            Access::Read if matches!(kind, ErrorKind::MissingKey | ErrorKind::TooStale) => {
                 if known.elsewhere && !self.fields.hop {
                     return Some(Fallback::AtLeader);
                 }

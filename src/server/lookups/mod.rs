@@ -32,8 +32,10 @@ use crate::server::forwarding::Forwarding;
 use crate::server::tables::calls::{Origin, Step};
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
+use crate::wire::body::query::{QueryMeta, is_too_stale};
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::methods::{self};
+use crate::wire::msgpack::Msg;
 use crate::wire::patch::replace_fields;
 
 use self::reads::{Reads, StaleResult};
@@ -351,7 +353,10 @@ impl Lookups {
             Some(StaleResult::Listed(listing)) if listing.meta.index >= index_min.max(cache.index(&request.key)) => {
                 Some((listing.aged(Duration::ZERO)?, false))
             }
-            _ => Some((cache.get(cx.now, cx.ctx.wall, &request.key, index_min)?, true)),
+            _ => {
+                let body = cache.get(cx.now, cx.ctx.wall, &request.key, index_min)?;
+                (!is_too_stale(&request.stale.body, &QueryMeta::from_bytes(&body).ok()?)).then_some((body, true))
+            }
         }
     }
 

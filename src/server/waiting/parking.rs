@@ -199,7 +199,7 @@ impl Parking {
                 return self.parked.wait_on(group, &park.keys, seen);
             }
             // This error is not sent: each waiter is routed again.
-            Outcome::Reply(Reply { kind: ErrorKind::MissingKey, .. }) => {
+            Outcome::Reply(Reply { kind: ErrorKind::MissingKey | ErrorKind::TooStale, .. }) => {
                 self.moving.extend(self.parked.disband(group));
             }
             Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !may_answer_locally(cx, query)) => {

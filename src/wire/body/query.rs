@@ -110,6 +110,17 @@ pub const CONSISTENT: &str = "Consistent";
 #[cfg(feature = "server")]
 pub(crate) const TOKEN_INDEX: &str = "HoldfastTokenIndex";
 
+/// Name of the field with the highest LastContact that a stale read may have.
+#[cfg(feature = "server")]
+pub(crate) const MAX_STALE: &str = "HoldfastMaxStale";
+
+/// Whether a result with this metadata is older than its request allows with [`MAX_STALE`].
+#[cfg(feature = "server")]
+pub(crate) fn is_too_stale(request: &[u8], meta: &QueryMeta) -> bool {
+    let age = meta.last_contact;
+    age > 0 && crate::wire::patch::number_at(request, MAX_STALE).is_some_and(|most| age.unsigned_abs() > most)
+}
+
 /// Name of the field that holds the [`CallerInfo`] of a forwarded call. Go peers skip it.
 pub const CALLER: &str = "HoldfastCaller";
 

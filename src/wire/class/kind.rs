@@ -50,6 +50,8 @@ words! {
         KeyInUse = "key-in-use",
         /// This server lacks a key of the key ring, which others may have.
         MissingKey = "missing-key",
+        /// This server's state is older than the caller allows.
+        TooStale = "too-stale",
         /// A working server turns down a valid call for lack of space or capacity.
         Overloaded = "overloaded",
         /// Another server did not answer in time.

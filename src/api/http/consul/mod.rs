@@ -1,6 +1,6 @@
 //! The Consul listener's HTTP API: looks a request up in [`routes`], and gives its handler what all routes share.
 //!
-//! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it.
+//! The behaviour is that of Consul 1.16.4 as Patroni, Terraform, Vault and Traefik rely on it.
 
 mod acl;
 mod agent;
@@ -23,10 +23,11 @@ use std::sync::LazyLock;
 
 use crate::api::methods::Served;
 use crate::api::{self};
-use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::query::{MAX_STALE, QueryOptions, WriteRequest};
 use crate::wire::http::HttpRequest;
 use crate::wire::methods::Takes;
 use crate::wire::msgpack::{Msg, SparseMap, owned};
+use crate::wire::patch::replace_fields;
 
 pub(crate) use self::catalog::read_registration;
 pub(crate) use self::file::{owners_of_lone_checks, read_file, service_bodies};
@@ -38,7 +39,7 @@ pub(super) use self::render::{body, error};
 use self::routes::{Handler, ROWS};
 pub(crate) use self::stored::{StoredCheck, stored_check, stored_service};
 use super::arguments::ReadOptions;
-use super::query::{Query, bearer_token, parse_uint, percent_decode};
+use super::query::{Query, bearer_token, go_duration, parse_uint, percent_decode};
 use super::reply::{Refusal, refusal, text_reply};
 use super::router::{PlanResult, Route, Router, split};
 use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
@@ -70,7 +71,14 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ask.check_acl()?;
     }
     found.check_name()?;
-    (found.handler)(&ask)
+    let mut plan = (found.handler)(&ask)?;
+    if let Plan::Call { body, for_agent: None, .. } = &mut plan
+        && let Some(nanos) = ask.max_stale()?
+        && let Some(bounded) = replace_fields(body, &[], &[(MAX_STALE, nanos.to_bytes())])
+    {
+        *body = bounded.to_vec();
+    }
+    Ok(plan)
 }
 
 /// Returns the route of a request to the Consul listener.
@@ -102,7 +110,8 @@ impl ConsulRequest<'_> {
         if has_namespace && self.route.takes("ns") {
             return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));
         }
-        self.query.all("dc").filter(|_| self.route.takes("dc")).try_for_each(|name| self.require_own_datacenter(name))
+        let is_named = |name: &str| matches!(name, "dc" | "datacenter") && self.route.takes(name);
+        self.query.pairs().filter(|it| is_named(it.0)).try_for_each(|(_, name)| self.require_own_datacenter(name))
     }
 
     fn require_own_datacenter(&self, name: &str) -> Result<(), Refusal> {
@@ -157,7 +166,7 @@ impl ConsulRequest<'_> {
     }
 
     fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
-        let allow_stale = self.query.has("stale");
+        let allow_stale = self.max_stale()?.is_some() || self.query.has("stale");
         if allow_stale && self.query.has("consistent") {
             return Err(refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics."));
         }
@@ -170,6 +179,14 @@ impl ConsulRequest<'_> {
             max_query_time: self.query.wait()?,
             ..ReadOptions::default()
         })
+    }
+
+    /// Returns the age in nanoseconds up to which the caller accepts a stale result, if it names one.
+    fn max_stale(&self) -> Result<Option<u64>, Refusal> {
+        let given = self.query.pairs().find(|it| it.0 == "max_stale" && !it.1.is_empty() && self.route.takes(it.0));
+        let wrong = || refusal(400, "Invalid max_stale value: write a number and its unit, as in 10s");
+        let nanos = given.map_or(Some(0), |(_, text)| go_duration(text)).ok_or_else(wrong)?;
+        Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0))
     }
 
     fn write(&self) -> WriteRequest {

@@ -17,8 +17,8 @@ use super::ConsulRequest;
 pub(in crate::api::http) type Handler = fn(&ConsulRequest<'_>) -> PlanResult;
 
 /// The parameters of every route about the cluster, and the further ones of reads, of the catalog, and of ACLs.
-const ALL: &[&str] = &["token", "pretty", "dc", "ns", "partition"];
-const READ: &[&str] = &["index", "wait", "stale", "consistent"];
+const ALL: &[&str] = &["token", "pretty", "dc", "datacenter", "ns", "partition"];
+const READ: &[&str] = &["index", "wait", "stale", "max_stale", "consistent"];
 const VIEW: &[&str] = &["filter", "!peer", "!sameness-group"];
 const ACL: &[&str] = &["!servicename", "!expanded"];
 const ACL_LIST: &[&str] = &["policy", "role", "authmethod"];
@@ -96,8 +96,8 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/agent/force-leave/:" [ALL] "operator:write, or node:write" Small => |ask| ask.force_leave();
     PUT "/v1/agent/leave" [ALL] "agent:write" Small => |ask| ask.leave();
 
-    GET "/v1/status/leader" [NOMAD_READ "dc"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
-    GET "/v1/status/peers" [NOMAD_READ "dc"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
+    GET "/v1/status/leader" [NOMAD_READ "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
+    GET "/v1/status/peers" [NOMAD_READ "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
     GET "/v1/operator/raft/configuration" [ALL READ] "operator:read" Values, exact => |ask| ask.raft_configuration();
     DELETE "/v1/operator/raft/peer" [ALL "id" "address"] "management" Values, exact => |ask| ask.remove_peer();
     GET "/v1/operator/autopilot/health" [ALL READ] "operator:read" Values, exact => |ask| ask.autopilot_health();

@@ -20,6 +20,7 @@ use crate::wire::class::without_prefixes;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{BATCH_WRITES_MAX, KvOp, KvVerb};
 use crate::wire::methods::{KvApply, KvBatch};
+use crate::wire::patch::text_at;
 
 use super::session::check_id;
 use super::{Permissions, check_key, open};
@@ -34,6 +35,13 @@ pub(in crate::api) fn apply(request: &Call<'_, KvApply>, state: &State, ctx: &Ct
     }
     if verb.takes_session() {
         check_id(&requested.session).map_err(|text| coded(400, text))?;
+    }
+    // The answer must not tell a caller without the permission whether the key exists.
+    if let Some(location) = text_at(request.body, &["Location"])
+        && (state.kv(&requested.key).is_none() || !permissions.allow(&requested.key, VarCapability::Write))
+    {
+        let unchanged = KvWriteResponse::of(state.api_index().0, false);
+        return Ok(body(&KvWriteResponse { location: location.to_owned(), ..unchanged }));
     }
     let op = prepare(verb, requested, &permissions, state, ctx)?;
     check_quota(std::slice::from_ref(&op), state, ctx)?;

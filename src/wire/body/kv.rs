@@ -100,6 +100,8 @@ wire_structs! {
     }
 
     /// Arguments of Holdfast.KVApply, which takes exactly one operation, and of Holdfast.KVTxn.
+    ///
+    /// With the further field `Location`, Holdfast.KVApply writes only a key that is stored.
     pub struct KvWriteRequest {
         /// The operations in order. Each sees the effects of the earlier ones, and all or none apply.
         ops: Vec<KvOperation> = "Ops",
@@ -130,6 +132,10 @@ wire_structs! {
         errors: Vec<KvTxnError> = "Errors",
         ..outcome: KvTxnOutcome,
         ..meta: WriteMeta,
+        + {
+            /// The request's own `Location`, if nothing was written because its key is not stored.
+            location: String = "Location",
+        }
     }
 
     /// Arguments of Holdfast.KVTxnRead.

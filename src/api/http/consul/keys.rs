@@ -92,7 +92,9 @@ impl ConsulRequest<'_> {
 
     fn apply(&self, op: KvOperation) -> PlanResult {
         let KvOperation { verb, key, value, flags, index, session } = op;
+        let redirect = paths::alternative(&key, &self.request.query).filter(|_| self.request.method == "PUT");
         self.sparse_call(methods::KvApply, ConsulRendering::Applied, |map| {
+            map.text("Location", redirect.map(|to| to.location).unwrap_or_default());
             let ops = map.text("Region", &*self.info.region).text("AuthToken", self.token()).field("Ops");
             ops.array(1);
             SparseMap::write(ops, |op| {

@@ -1,7 +1,7 @@
 //! Handles Consul's paths that have redundant slashes or dots, arrive at the wrong port, or are not served.
 //!
-//! Consul 1.7.3 redirects every request for an unclean path. Here only reads are redirected: Go's client repeats a
-//! redirected write as a GET, and a recursive delete of `app/$UNSET/` must not become one of `app/`.
+//! Consul redirects every request for an unclean path. Here a read gets 301, and the PUT of a key 307, because Go's client
+//! repeats a write as a GET after a 301. A DELETE gets none: that of `app/$UNSET/` must not become one of `app/`.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -32,15 +32,15 @@ fn with_query(path: String, query: &str) -> String {
 }
 
 /// Returns Consul's redirect.
-pub(super) fn moved(location: String) -> HttpReply {
-    let reply = text_reply(301, "the path has a doubled slash, or a part . or ..");
+pub(super) fn moved(status: u16, location: String) -> HttpReply {
+    let reply = text_reply(status, "nothing was done: the path has a doubled slash, or a part . or ..");
     reply.with_headers([("Location", location)])
 }
 
 /// Refuses a path that has no route. A read is redirected if its path is unclean.
 pub(super) fn not_served(HttpRequest { method, path, query, .. }: &HttpRequest) -> Refusal {
     if let Some(clean) = cleaned(path).filter(|clean| method == "GET" && clean.starts_with("/v1/")) {
-        return moved(with_query(clean, query)).into();
+        return moved(301, with_query(clean, query)).into();
     }
     let served = "holdfast-consul(7) and holdfast-catalog(7) list the routes of this port";
     let feature = feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();

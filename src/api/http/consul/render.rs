@@ -111,7 +111,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {
             let KvReadResponse { mut entries, keys, location, meta } = Msg::from_bytes(body)?;
             let reply = match kind {
-                _ if !location.is_empty() => super::paths::moved(location),
+                _ if !location.is_empty() => super::paths::moved(301, location),
                 ConsulRendering::Names { may_be_empty } if may_be_empty || !keys.is_empty() => {
                     written(&|out| push_list(&keys, out, |key, out| _ = out.text(key.as_bytes())))
                 }
@@ -122,7 +122,10 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             with_meta(reply, &meta)
         }
         ConsulRendering::Empty => empty_reply(200),
-        ConsulRendering::Applied => json(200, KvWriteResponse::from_bytes(body)?.applied.to_string()),
+        ConsulRendering::Applied => match KvWriteResponse::from_bytes(body)? {
+            KvWriteResponse { location, .. } if !location.is_empty() => super::paths::moved(307, location),
+            KvWriteResponse { applied, .. } => json(200, applied.to_string()),
+        },
         ConsulRendering::Txn => {
             let KvWriteResponse { errors, outcome, .. } = Msg::from_bytes(body)?;
             // The result of a `KvTxn` entry has only the first error.

@@ -101,7 +101,14 @@ fn details(entry: &Value) -> String {
 
 /// Sends a write, and returns whether it was applied.
 fn write(agent: &Agent, doing: &str, method: &str, (key, query): (&str, &str), value: &[u8]) -> Result<bool, Failure> {
-    Ok(decoded(doing, &agent.send(doing, method, &format!("kv/{}?{query}", escaped(key)), value)?)? == true)
+    let path = format!("kv/{}?{query}", escaped(key));
+    match agent.0.call((method, &path, value)).map_err(|failure| during(doing, &failure))? {
+        Err(refusal) if refusal.status == 307 && key.contains("//") => {
+            write(agent, doing, method, (&key.replace("//", "/"), query), value)
+        }
+        Err(refusal) => Err(refused(doing, &refusal)),
+        Ok(body) => Ok(decoded(doing, &body)? == true),
+    }
 }
 
 fn put(line: &Line, streams: &mut Streams<'_>) -> Ended {

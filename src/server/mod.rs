@@ -201,6 +201,7 @@ impl Server {
             leader: String::new(),
             lacks_servers: false,
             lacks_acls: settings.relay.is_none() && !settings.acl_enabled,
+            dns_domain: settings.dns_domain.clone(),
             has_ui: settings.consul_ui,
             node: None,
         };

@@ -32,7 +32,7 @@ fn agents_named<'a>(name: &'a str, state: &'a State) -> impl Iterator<Item = &'a
     state.nodes_named(name).map(AsRef::as_ref).filter(|node: &&Node| !node.is_agentless())
 }
 
-/// Holdfast.NodeForceLeave. It succeeds for an unknown name too, because a node that has left is not remembered.
+/// Holdfast.NodeForceLeave. A node that has left is not remembered, so its name is unknown like a mistyped one.
 pub(in crate::api) fn force_leave(request: &Call<'_, NodeForceLeave>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ForceLeaveRequest { node: name, write } = request.arguments()?;
     let access = consul_access(&write.auth_token, state, ctx)?;
@@ -52,6 +52,9 @@ pub(in crate::api) fn force_leave(request: &Call<'_, NodeForceLeave>, state: &St
         }
         // A replacement may have the name of the dead machine.
         None if !dead.is_empty() => Ok(removal(&dead)),
+        None if servers.is_empty() && others.is_empty() => {
+            Err(coded(404, format_args!("No node found with name '{name}': it has no agent, or has left already")))
+        }
         None if servers.is_empty() => Ok(body_with(&GenericResponse::default(), effects)),
         None => Err(coded(409, format_args!("the server {name:?} answers: stop it first, or call agent/leave there"))),
     }

@@ -21,7 +21,7 @@ use crate::wire::methods::{
 use crate::wire::msgpack::Msg;
 
 use super::health::conditions_of;
-use super::raft::{full_name, is_leader, members};
+use super::raft::{full_name, is_leader, last_index, members};
 use super::status::NOMAD_BUILD;
 use crate::api::answer::{Call, HandlerResult, body, coded, malformed, nanos, query_meta};
 use crate::api::auth::access::{access, consul_access};
@@ -124,14 +124,10 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
         _ if is_itself => nanos(ctx.last_contact),
         elapsed => elapsed.map_or(i64::MAX, nanos),
     };
-    let (last_term, last_index) = if is_itself {
-        (ctx.raft.last_term, ctx.raft.last_index)
-    } else {
-        // A member that acknowledged entries to this leader is in its term, even if it has not reported so yet.
-        let is_current = ctx.is_leader && server.matched > 0;
-        let last_term = if is_current { ctx.raft.last_term } else { server.last_term };
-        (last_term, server.last_index.max(server.matched))
-    };
+    // A member that acknowledged entries to this leader is in its term, even if it has not reported so yet.
+    let is_current = is_itself || (ctx.is_leader && server.matched > 0);
+    let last_term = if is_current { ctx.raft.last_term } else { server.last_term };
+    let last_index = last_index(server, ctx);
     let status = if is_itself { ServerStatus::Alive } else { server.status };
     let refuses_writes = server.gives_way();
     let disk = server.disk.unwrap_or_default();

@@ -3,7 +3,7 @@
 //! Source: Nomad `nomad/operator_endpoint.go`.
 
 use crate::state::State;
-use crate::wire::body::catalog::RaftConfigurationRequest;
+use crate::wire::body::catalog::{FOR_CONSUL, RaftConfigurationRequest};
 use crate::wire::body::operator::{
     ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerRequest,
     RaftServer, WriteOnly,
@@ -14,6 +14,7 @@ use crate::wire::methods::{
     OperatorTransferLeadershipToPeer, SecretRotate, Takes,
 };
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::has_field;
 
 use crate::api::answer::{Call, HandlerError, HandlerResult, arguments, coded};
 use crate::api::auth::access::{access, consul_access};
@@ -41,20 +42,21 @@ pub(in crate::api) fn raft_configuration(
     ctx: &Ctx,
 ) -> HandlerResult {
     let args = request.arguments()?;
-    if RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul) {
+    let is_for_consul = RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul);
+    if is_for_consul {
         let access = consul_access(&args.query.auth_token, state, ctx)?;
         access.require(access.acl.reads_consul_raft())?;
     } else {
         access(&args.query.auth_token, state, ctx)?.require_management()?;
     }
     Ok(request.reply(&RaftConfigurationResponse {
-        servers: members(ctx).map(|server| raft_server(server, ctx)).collect(),
+        servers: members(ctx).map(|server| raft_server(server, is_for_consul, ctx)).collect(),
         index: 0,
     }))
 }
 
 /// Describes a member. One whose name is unknown here is shown as Nomad shows it.
-fn raft_server(server: &ServerEntry, ctx: &Ctx) -> RaftServer {
+fn raft_server(server: &ServerEntry, is_for_consul: bool, ctx: &Ctx) -> RaftServer {
     let is_known = !server.name.is_empty();
     RaftServer {
         id: server.id.clone(),
@@ -63,7 +65,13 @@ fn raft_server(server: &ServerEntry, ctx: &Ctx) -> RaftServer {
         leader: is_leader(server, ctx),
         voter: server.voter,
         raft_protocol: if is_known { RAFT_PROTOCOL } else { "unknown" }.to_owned(),
+        last_index: if is_for_consul { last_index(server, ctx) } else { 0 },
     }
+}
+
+/// Returns the last index of a member's log, as far as this server knows.
+pub(super) fn last_index(server: &ServerEntry, ctx: &Ctx) -> u64 {
+    if server.id == ctx.server.id { ctx.raft.last_index } else { server.last_index.max(server.matched) }
 }
 
 /// The servers that raft's configuration names.
@@ -141,21 +149,31 @@ pub(in crate::api) fn raft_remove_peer_by_address(
     Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
 }
 
-/// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
+/// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op. Consul's route may name no server.
 pub(in crate::api) fn transfer_leadership(
     request: &Call<'_, OperatorTransferLeadershipToPeer>,
     state: &State,
     ctx: &Ctx,
 ) -> HandlerResult {
     let args = request.arguments()?;
-    access(&args.write.auth_token, state, ctx)?.require_management()?;
+    let is_for_consul = has_field(request.body, FOR_CONSUL);
+    if is_for_consul {
+        let access = consul_access(&args.write.auth_token, state, ctx)?;
+        access.require(access.acl.management || access.acl.writes_consul_operator())?;
+    } else {
+        access(&args.write.auth_token, state, ctx)?.require_management()?;
+    }
     let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
         return Err(HandlerError::new(ErrorKind::NoLeader, with_status(503, NO_LEADER)));
     };
-    if args.id.is_empty() && args.address.is_empty() {
-        return Err(coded(400, "must provide peer id or address"));
-    }
-    let wanted = if args.id.is_empty() {
+    let wanted = if args.id.is_empty() && args.address.is_empty() {
+        if !is_for_consul {
+            return Err(coded(400, "must provide peer id or address"));
+        }
+        let able = members(ctx).filter(|server| server.id != leader.id && check_can_lead(server).is_ok());
+        let best = able.max_by_key(|server| (server.answers(), last_index(server, ctx)));
+        best.ok_or_else(|| coded(400, "cannot find peer: no other server can lead"))?
+    } else if args.id.is_empty() {
         let known = members(ctx).find(|server| server.rpc_addr == args.address);
         known.ok_or_else(|| coded(400, not_found("address", &args.address)))?
     } else {

@@ -74,6 +74,7 @@ fn cluster() -> String {
                 leader: nth == 0,
                 voter: nth != 2,
                 raft_protocol: "3".into(),
+                ..RaftServer::default()
             };
             reply(&RaftConfigurationResponse { servers: (0..3).map(server).collect(), index: 0 })
         }

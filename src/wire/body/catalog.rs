@@ -18,6 +18,10 @@ pub(crate) const VERSION: &str = "Version";
 /// The whole reply to a request that has named the current [`VERSION`].
 pub(crate) const UNCHANGED: &[u8] = b"\x81\xa9Unchanged\xc3";
 
+/// The field by which a request to one of the operator's methods says that it is from Consul's route.
+#[cfg(feature = "server")]
+pub(crate) const FOR_CONSUL: &str = "HoldfastConsul";
+
 /// The values of [`CatalogRequest::view`]. Those that are Consul's paths reply with [`CatalogResponse`].
 pub(crate) mod view {
     pub(crate) const SERVICES: &str = "catalog/services";

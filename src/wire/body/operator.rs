@@ -174,6 +174,10 @@ wire_structs! {
         voter: bool = "Voter",
         /// `3`.
         raft_protocol: String = "RaftProtocol",
+        + {
+            /// The last index of the server's log. Only Consul's route gets it.
+            last_index: u64 = "LastIndex",
+        }
     }
     /// Reply of Operator.RaftGetConfiguration.
     pub struct RaftConfigurationResponse {

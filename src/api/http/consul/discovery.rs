@@ -6,14 +6,11 @@ use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::router::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
-use crate::wire::body::catalog::{CatalogRequest, RaftConfigurationRequest, view};
+use crate::wire::body::catalog::{CatalogRequest, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::methods::{self, Takes};
+use crate::wire::methods::{self};
 
 use super::{ConsulRendering, ConsulRequest};
-
-impl Takes<RaftConfigurationRequest> for methods::OperatorRaftGetConfiguration {}
-impl Takes<RaftConfigurationRequest> for methods::OperatorServerHealth {}
 
 impl ConsulRequest<'_> {
     /// Plans a read under `catalog` or `health`.
@@ -37,24 +34,6 @@ impl ConsulRequest<'_> {
         let query = self.read()?;
         let allow_stale = query.allow_stale || self.info.agent.is_open;
         self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, allow_stale, ..query })
-    }
-
-    pub(super) fn raft_configuration(&self) -> PlanResult {
-        let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call(
-            methods::OperatorRaftGetConfiguration,
-            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
-            kind,
-        )
-    }
-
-    pub(super) fn autopilot_health(&self) -> PlanResult {
-        let kind = ConsulRendering::Autopilot { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call(
-            methods::OperatorServerHealth,
-            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
-            kind,
-        )
     }
 
     pub(super) fn datacenter_coordinates(&self) -> PlanResult {

@@ -17,6 +17,9 @@ use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION, Memb
 
 use super::{ConsulRendering, ConsulRequest};
 
+/// The date of a build of Consul that was given none.
+const NO_DATE: &str = "1970-01-01T00:00:01Z";
+
 /// The process that a Consul listener belongs to.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConsulAgent {
@@ -48,6 +51,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) lacks_acls: bool,
     /// Whether this is a relay that reaches no server.
     pub(crate) lacks_servers: bool,
+    /// `dns.domain`
+    pub(crate) dns_domain: String,
     /// `consul.ui`
     pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.
@@ -110,6 +115,12 @@ impl ConsulRequest<'_> {
         self.call_agent(request, ConsulRendering::Metrics { prometheus })
     }
 
+    /// Answers `agent/version`. A build has no date, so that it can be reproduced.
+    pub(super) fn agent_version(&self) -> PlanResult {
+        let version = json!({ "HumanVersion": CONSUL_VERSION, "SHA": CONSUL_REVISION, "BuildDate": NO_DATE, "FIPS": "" });
+        self.constant(version.to_string())
+    }
+
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault
     /// without `api_addr` the address.
     ///
@@ -121,20 +132,34 @@ impl ConsulRequest<'_> {
         let node =
             agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));
         let meta = node.map_or_else(|| json!({}), |node| json!(node.meta));
-        let json = json!({
+        let (member, has_acls) = (agent.member(), self.info.visitors.acl_enabled);
+        let mut json = json!({
             "Meta": meta, "Coord": null, "xDS": null,
             "Config": {
                 "PrimaryDatacenter": datacenter,
                 "NodeName": name, "NodeID": id, "Datacenter": datacenter, "Server": is_server,
                 "Version": CONSUL_VERSION, "Revision": CONSUL_REVISION, "SessionTTLMin": nanos(MIN_TTL),
             },
-            "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
-            "Member": agent.member(),
+            "DebugConfig": {
+                "ConnectEnabled": false, "GRPCPort": -1, "ACLsEnabled": has_acls, "Datacenter": datacenter,
+                "NodeName": name, "ServerMode": is_server, "AdvertiseAddrLAN": member["Addr"],
+                "DNSDomain": format!("{}.", agent.dns_domain),
+                "SerfAdvertiseAddrLAN": format!("tcp://{}", agent.advertised),
+            },
+            "Member": member,
             "Stats": {
                 "build": { "version": CONSUL_VERSION, "revision": CONSUL_REVISION, "prerelease": "" },
-                "consul": { "server": is_server.to_string(), "leader_addr": agent.leader },
+                "consul": {
+                    "server": is_server.to_string(), "leader_addr": agent.leader,
+                    "acl": if has_acls { "enabled" } else { "disabled" },
+                },
             },
         });
+        if is_server {
+            let leads = agent.leader == agent.advertised;
+            json["Stats"]["consul"]["leader"] = leads.to_string().into();
+            json["Stats"]["raft"] = json!({ "state": if leads { "Leader" } else { "Follower" } });
+        }
         if node.is_some() && !agent.lacks_acls {
             return self.call_agent(self.agent_request(AgentCall::ReadSelf(json), name), ConsulRendering::Agent);
         }

@@ -5,7 +5,6 @@ use crate::api::http::router::PlanResult;
 use crate::api::service::agent_call::{AgentCall, TokenOrders};
 use crate::base::secret::Token;
 use crate::wire::body::agentless::ForceLeaveRequest;
-use crate::wire::body::operator::RaftPeerRequest;
 use crate::wire::body::registration::TOKEN_BYTES_MAX;
 use crate::wire::methods::{self};
 
@@ -58,17 +57,5 @@ impl ConsulRequest<'_> {
         }
         let arguments = ForceLeaveRequest { node: self.name().to_owned(), write: self.write_with_own_token() };
         self.call(methods::NodeForceLeave, &arguments, ConsulRendering::Empty)
-    }
-
-    pub(super) fn remove_peer(&self) -> PlanResult {
-        if !(self.info.visitors.acl_enabled || self.info.agent.is_open || self.info.is_loopback) {
-            return Err(refusal(403, "Permission denied: without ACLs, this call is taken only over loopback"));
-        }
-        let (id, address) = (self.query.text("id"), self.query.text("address"));
-        if id.is_empty() == address.is_empty() {
-            return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));
-        }
-        let arguments = RaftPeerRequest { id, address, write: self.write_with_own_token() };
-        self.call(methods::OperatorRaftRemovePeerById, &arguments, ConsulRendering::Empty)
     }
 }

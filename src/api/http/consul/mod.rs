@@ -13,6 +13,7 @@ mod identity;
 mod keys;
 mod losses;
 mod membership;
+mod operator;
 mod paths;
 mod registration;
 mod render;

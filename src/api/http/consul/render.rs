@@ -1,17 +1,16 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
-use crate::api::service::catalog::member::CONSUL_VERSION;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::consul_acl::ConsulAclResponse;
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
     KvWriteResponse,
 };
-use crate::wire::body::operator::{OperatorHealthReply, RaftConfigurationResponse, RaftServer, ServerHealth};
+use crate::wire::body::operator::OperatorHealthReply;
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::CONTENT_HASH;
 use crate::wire::class::{
@@ -20,8 +19,10 @@ use crate::wire::class::{
 use crate::wire::entry::kv::KvSessionChecks;
 use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::json::{go_duration_text, go_time_text, push_json_string};
+use crate::wire::json::push_json_string;
 use crate::wire::msgpack::{Msg, Result};
+
+use super::operator;
 
 /// Largest list that is decoded as a whole, in bytes. An empty list is always smaller.
 const DECODED_BYTES_MAX: usize = 64 * 1024;
@@ -65,6 +66,13 @@ pub enum ConsulRendering {
         /// As in [`ConsulRendering::Raft`].
         region_bytes: u8,
     },
+    /// The same facts by the servers' IDs, always with status 200.
+    AutopilotState {
+        /// As in [`ConsulRendering::Raft`].
+        region_bytes: u8,
+    },
+    /// The success of a transfer of the leadership.
+    Transferred,
     /// The health of the node agent's instances, whose worst status decides that of the response.
     AgentHealth {
         /// Whether the body is only the word for that status.
@@ -160,12 +168,14 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         }
         ConsulRendering::Autopilot { region_bytes } => {
             let health = OperatorHealthReply::from_bytes(body)?;
-            json(if health.healthy { 200 } else { 429 }, autopilot(&health, region_bytes.into()))
+            json(if health.healthy { 200 } else { 429 }, operator::health(&health, region_bytes))
         }
+        ConsulRendering::AutopilotState { region_bytes } => json(200, operator::state(&Msg::from_bytes(body)?, region_bytes)),
+        ConsulRendering::Transferred => json(200, r#"{"Success":true}"#.to_owned()),
         ConsulRendering::AgentHealth { is_text } => {
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
         }
-        ConsulRendering::Raft { region_bytes } => json(200, raft(&Msg::from_bytes(body)?, region_bytes.into())),
+        ConsulRendering::Raft { region_bytes } => json(200, operator::raft(&Msg::from_bytes(body)?, region_bytes)),
         ConsulRendering::AclObject
         | ConsulRendering::AclToken
         | ConsulRendering::AclLentToken
@@ -182,40 +192,6 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         }
         ConsulRendering::True | ConsulRendering::Logout => json(200, "true".to_owned()),
     })
-}
-
-/// Returns a server's name without the region that holdfast's own API appends.
-fn bare_name(name: &str, region_bytes: usize) -> &str {
-    name.get(..name.len().saturating_sub(region_bytes)).and_then(|start| start.strip_suffix('.')).unwrap_or(name)
-}
-
-fn autopilot(health: &OperatorHealthReply, region_bytes: usize) -> String {
-    let row = |server: &ServerHealth| {
-        let status = ["none", "alive", "leaving", "left", "failed"].get(server.serf_status as usize).unwrap_or(&"none");
-        json!({
-            "ID": server.id, "Name": bare_name(&server.name, region_bytes), "Address": server.address,
-            "SerfStatus": status, "Version": CONSUL_VERSION, "Leader": server.leader,
-            "LastContact": go_duration_text(server.last_contact), "LastTerm": server.last_term,
-            "LastIndex": server.last_index, "Healthy": server.healthy, "Voter": server.voter,
-            "StableSince": go_time_text(&server.stable_since.0),
-        })
-    };
-    let servers = Vec::from_iter(health.servers.iter().map(row));
-    json!({ "Healthy": health.healthy, "FailureTolerance": health.failure_tolerance, "Servers": servers }).to_string()
-}
-
-fn raft(response: &RaftConfigurationResponse, region_bytes: usize) -> String {
-    let row = |server: &RaftServer| {
-        json!({
-            "ID": server.id,
-            "Node": bare_name(&server.node, region_bytes),
-            "Address": server.address,
-            "Leader": server.leader,
-            "Voter": server.voter,
-            "ProtocolVersion": server.raft_protocol,
-        })
-    };
-    json!({ "Servers": response.servers.iter().map(row).collect::<Vec<_>>(), "Index": response.index }).to_string()
 }
 
 /// Renders the entries or names of a list one by one, because decoding them all would take several times their size.

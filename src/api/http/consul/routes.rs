@@ -81,6 +81,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
         => |ask| ask.agent_health(Read::HealthById);
     PUT "/v1/agent/maintenance" [ALL "enable" "reason"] "node:write" Small => |ask| ask.maintain();
     GET "/v1/agent/self" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_self();
+    GET "/v1/agent/version" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_version();
     GET "/v1/agent/metrics" ["token" "pretty" "format"] "loopback, or agent:read" Small, exact, at_nomad
         => |ask| ask.metrics();
     GET "/v1/agent/members" [ALL READ VIEW "wan" "!segment"] "filtered" Small, exact => |ask| ask.members();
@@ -101,6 +102,8 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/operator/raft/configuration" [ALL READ] "operator:read" Values, exact => |ask| ask.raft_configuration();
     DELETE "/v1/operator/raft/peer" [ALL "id" "address"] "management" Values, exact => |ask| ask.remove_peer();
     GET "/v1/operator/autopilot/health" [ALL READ] "operator:read" Values, exact => |ask| ask.autopilot_health();
+    GET "/v1/operator/autopilot/state" [ALL READ] "operator:read" Values, exact => |ask| ask.autopilot_state();
+    POST "/v1/operator/raft/transfer-leader" [ALL "id"] "operator:write" Values, exact => |ask| ask.transfer_leader();
     GET "/v1/snapshot" [ALL READ] "management" Values
         => |ask| snapshot::save(QueryOptions { min_query_index: 0, ..ask.read()? });
     PUT "/v1/snapshot" [ALL "force" "all" "no_backup"] "management" Upload

@@ -146,6 +146,7 @@ fn raft_is_shown_without_an_index_header() {
         leader: true,
         voter: true,
         raft_protocol: "3".to_owned(),
+        ..RaftServer::default()
     };
     let json = format!(
         r#"{{"Index":0,"Servers":[{{"Address":"127.0.0.1:4647","ID":"{ID}","Leader":true,"Node":"srv1.global","RaftProtocol":"3","Voter":true}}]}}"#

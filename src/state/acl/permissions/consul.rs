@@ -133,7 +133,7 @@ impl Acl {
         self.management || self.consul_allows(ConsulAcl::decide_operator, is_denied)
     }
 
-    /// Whether Consul's policies allow its `force-leave` of a client.
+    /// Whether Consul's policies allow its `force-leave` of a client, and a transfer of the leadership.
     pub(crate) fn writes_consul_operator(&self) -> bool {
         self.consul_allows(ConsulAcl::decide_force_leave, || self.has_own_policies())
     }

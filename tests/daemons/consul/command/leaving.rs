@@ -175,7 +175,7 @@ fn dead_machines_are_removed_and_running_ones_stay() {
     assert_eq!(deregister(json!({ "Node": dead.name() })), 200);
     assert!(!has_node(&consul, &dead) && has_node(&consul, &live));
     assert_eq!(live.daemon.log.count("node registered"), 1);
-    call(&consul, "PUT", &format!("agent/force-leave/{}", dead.name()), 200);
+    call(&consul, "PUT", &format!("agent/force-leave/{}", dead.name()), 404);
 
     fourth.daemon.kill();
     let path = format!("agent/force-leave/{}", fourth.name());

@@ -118,8 +118,8 @@ fn with_ascii_classes(text: &str) -> String {
 fn parsing_bytes(text: &str) -> usize {
     let classes = text.as_bytes().windows(2).filter(|pair| pair[0] == b'\\' && b"pP".contains(&pair[1])).count();
     let has_flag = |rest: &str| rest.split([':', ')']).next().is_some_and(|flags| flags.contains('i'));
-    let may_be_wide = !text.is_ascii()
-        || [r"\p", r"\P", r"\x", r"\u", r"\U", "[^", ":^"].iter().any(|sign| text.contains(sign));
+    let may_be_wide =
+        !text.is_ascii() || [r"\p", r"\P", r"\x", r"\u", r"\U", "[^", ":^"].iter().any(|sign| text.contains(sign));
     let folds = may_be_wide && text.split("(?").skip(1).any(has_flag);
     let folded =
         if folds { text.matches('[').count() + text.matches(r"\p").count() + text.matches(r"\P").count() } else { 0 };

@@ -132,7 +132,8 @@ pub(in crate::server) fn check_token(cx: &mut ServerContext<'_>, id: CallId, kno
         return None;
     }
     Some(if known.here || active.caught_up {
-        let text = if is_consul { denial_for_consul(token, &cx.current_state.load(), cx.ctx) } else { PERMISSION_DENIED };
+        let text =
+            if is_consul { denial_for_consul(token, &cx.current_state.load(), cx.ctx) } else { PERMISSION_DENIED };
         Next::refuse(ErrorKind::Denied, text)
     } else if known.elsewhere {
         holding::catch_up(cx, id)

@@ -6,7 +6,8 @@
 use crate::base::words::words;
 
 use super::{
-    ACL_NOT_FOUND, Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY, without_prefixes,
+    ACL_NOT_FOUND, Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY,
+    without_prefixes,
 };
 
 words! {

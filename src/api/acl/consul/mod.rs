@@ -5,6 +5,7 @@ pub(crate) mod binding;
 pub(crate) mod login;
 mod methods;
 mod names;
+mod read_only;
 mod write;
 
 use crate::base::id::Index;
@@ -47,6 +48,9 @@ pub(in crate::api) fn read(request: &Call<'_, ConsulAclRead>, state: &State, ctx
         state.consul_acl().index().max(if args.kind == kind::TOKEN { state.all_tokens_index() } else { Index(0) });
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let mut found = selected(&args, authority, state, ctx)?;
+        if let Some(policy) = read_only::unstored(state.consul_acl()).filter(|_| read_only::is_selected(&args)) {
+            found.policies.insert(found.policies.partition_point(|it| it.id < policy.id), policy);
+        }
         found.tokens.extend(initial_tokens(&args, authority, state, ctx)?);
         Ok(request.reply(&ConsulAclResponse { meta, ..found }))
     })
@@ -162,9 +166,12 @@ fn selected(
     let methods = rows(args, kind::METHOD, tables.methods(), |name| tables.method(name), |_| None);
     let mut rules = rows(args, kind::BINDING_RULE, tables.binding_rules(), |id| tables.binding_rule(id), |_| None);
     rules.retain(|rule| is_of_method(&rule.auth_method));
-    let of_tokens = if args.kind == kind::LOGIN { kind::LOGIN } else { kind::TOKEN };
+    let of_tokens = if matches!(&*args.kind, kind::LOGIN | kind::OF_SERVICE) { &*args.kind } else { kind::TOKEN };
     let mut tokens = rows(args, of_tokens, tables.tokens(), |id| tables.token(id), |_| None);
     tokens.retain(|token| is_of_method(&token.body.auth_method));
+    if !args.service.is_empty() {
+        tokens.retain(|token| token.body.service_identities.iter().any(|it| it.service_name == args.service));
+    }
     tokens.retain(|token| has(&token.body.policies, &args.policy) && has(&token.body.roles, &args.role));
     tokens.retain(|token| !token.view.is_expired(ctx.wall.unix_nanos()));
     let weights = policies.iter().map(|row| row.weight()).chain(roles.iter().map(|row| row.weight()));

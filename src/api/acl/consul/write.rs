@@ -11,16 +11,17 @@ use crate::state::acl::consul_tables::ConsulTables;
 use crate::state::secret::is_digest;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole,
-    ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, kind, mode,
+    ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, READ_ONLY_POLICY_ID, kind,
+    mode,
 };
 use crate::wire::entry::Command;
 use crate::wire::methods::ConsulAclWrite;
 
 use super::authority::{Authority, keep_management};
 use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
-use super::{methods, shown_token};
+use super::{in_consuls_form, methods, read_only, shown_token};
 use crate::api::Ctx;
-use crate::api::answer::{Call, HandlerResult, coded};
+use crate::api::answer::{Call, HandlerError, HandlerResult, coded};
 use crate::api::auth::owner::Owner;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
@@ -29,6 +30,7 @@ use crate::api::outcome::{Finish, Outcome};
 const LINKS_MAX: usize = 1024;
 /// The start of the IDs that Consul keeps for built-in objects.
 const RESERVED_ID_START: &str = "00000000-0000-0000-0000-0000000000";
+const NO_TOKEN: &str = "Cannot find the token among Consul's: ACL not found";
 
 type Checked<T = ()> = Result<T, String>;
 
@@ -42,15 +44,20 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
     if changes.deleted_tokens.iter().any(|id| access.owner() == Owner::Token(id)) {
         return Err(coded(400, "Deletion of the request's authorization token is not permitted"));
     }
-    let must_exist = match mode {
+    let mut must_exist = match mode {
         mode::COPY => None,
         mode::CREATE | mode::CLONE => Some(false),
         mode::UPDATE => Some(true),
         _ => return Err(coded(400, "Mode must be create, update, clone or empty")),
     };
-    let write = Write { mode, tables: state.consul_acl(), state, ctx };
+    let tables = state.consul_acl();
+    let write =
+        Write { mode, tables, state, ctx, unstored: read_only::unstored(tables).filter(|_| mode != mode::COPY) };
     write.complete(&mut changes).map_err(|why| coded(400, why))?;
-    authority.permit(&changes, write.tables)?;
+    if args.is_strict {
+        check_deletions(&changes, tables)?;
+    }
+    authority.permit(&changes, tables)?;
     if let Some(method) = changes.methods.first_mut().filter(|_| mode != mode::COPY)
         && let Some(wait) = methods::fetch_keys(method, request.last_run, ctx).map_err(|why| coded(400, why))?
     {
@@ -65,6 +72,17 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
         Some((kind, id)) => Finish::ConsulAcl { kind: kind.to_owned(), id: id.clone() },
         None => Finish::WriteMeta,
     };
+    if let Some(policy) = write.unstored.filter(|_| read_only::is_needed(&changes)) {
+        // The command's condition would apply to the policy too, so it is checked here.
+        let has_token = changes.tokens.iter().any(|token| tables.token(&token.accessor_id).is_some());
+        let lacks_role = changes.roles.iter().any(|role| tables.role(&role.id).is_none());
+        match must_exist.take() {
+            Some(false) if has_token => return Err(coded(400, "Invalid token: its ID is already in use")),
+            Some(true) if lacks_role => return Err(coded(400, "Cannot find the role to update")),
+            _ if changes.policies.is_empty() => changes.policies.push(policy),
+            _ => {}
+        }
+    }
     let command = match Box::new(changes) {
         changes if changes.methods.iter().any(|method| !method.url_copy.is_empty()) => {
             Command::ConsulProtectedWrite { changes, must_exist }
@@ -76,12 +94,30 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
     Ok(Outcome::Propose { command, finish })
 }
 
+/// Refuses to delete an object that does not exist, which Consul's routes do not count as a success.
+fn check_deletions(changes: &ConsulAclChanges, tables: &ConsulTables) -> Result<(), HandlerError> {
+    if changes.deleted_policies.iter().any(|id| id == READ_ONLY_POLICY_ID) {
+        return Err(coded(400, "Delete operation not permitted on the builtin global-read-only policy"));
+    }
+    let kinds = [
+        ("token", changes.deleted_tokens.iter().any(|id| tables.token(id).is_none())),
+        ("policy", changes.deleted_policies.iter().any(|id| tables.policy(id).is_none())),
+        ("role", changes.deleted_roles.iter().any(|id| tables.role(id).is_none())),
+        ("auth method", changes.deleted_methods.iter().any(|name| tables.method(name).is_none())),
+        ("binding rule", changes.deleted_binding_rules.iter().any(|id| tables.binding_rule(id).is_none())),
+    ];
+    let missing = kinds.into_iter().find(|(_, is_missing)| *is_missing);
+    missing.map_or(Ok(()), |(kind, _)| Err(coded(404, format_args!("Cannot find {kind} to delete"))))
+}
+
 /// A write that is being checked.
 struct Write<'a> {
     mode: &'a str,
     tables: &'a ConsulTables,
     state: &'a State,
     ctx: &'a Ctx,
+    /// The built-in policy for reading, if the write may refer to it although it is not stored.
+    unstored: Option<ConsulPolicy>,
 }
 
 impl Write<'_> {
@@ -150,12 +186,23 @@ impl Write<'_> {
         check_length(&format!("Invalid {kind} {name}: Description"), description, TEXT_BYTES_MAX)
     }
 
+    fn policy(&self, id: &str) -> Option<&ConsulPolicy> {
+        self.tables.policy(id).map(|row| &row.body).or(self.unstored.as_ref().filter(|policy| policy.id == id))
+    }
+
     fn complete_policy(&self, policy: &mut ConsulPolicy) -> Checked {
         self.complete_head("Policy", &mut policy.id, &policy.name, &policy.description)?;
         let name = &policy.name;
-        match self.tables.policy(&policy.id).filter(|known| known.body.id == MANAGEMENT_POLICY_ID) {
+        let known = self.policy(&policy.id);
+        let is_built_in =
+            policy.id == MANAGEMENT_POLICY_ID || (policy.id == READ_ONLY_POLICY_ID && self.mode != mode::COPY);
+        let is_renamed = self.mode != mode::COPY && known.is_none_or(|known| known.name != *name);
+        if is_renamed && !is_built_in && name.to_ascii_lowercase().starts_with("builtin/") {
+            return Err("Invalid Policy: invalid Name. The prefix builtin/ is reserved".to_owned());
+        }
+        match known.filter(|_| is_built_in) {
             Some(_) if self.mode == mode::COPY => Ok(()),
-            Some(known) if known.body.rules == policy.rules && policy.datacenters.is_empty() => Ok(()),
+            Some(known) if known.rules == policy.rules && policy.datacenters.is_empty() => Ok(()),
             Some(_) => Err("Changing the Rules or Datacenters of the builtin policy is not permitted".to_owned()),
             None => ConsulRules::parse(&policy.rules)
                 .map(drop)
@@ -176,10 +223,14 @@ impl Write<'_> {
         match (self.mode, known) {
             (mode::COPY, _) => self.check_credentials(token)?,
             (mode::CREATE, _) => self.complete_new_token(token)?,
-            (_, None) => return Err("Cannot find the token among Consul's: ACL not found".to_owned()),
+            (mode::UPDATE, None) => return Err(NO_TOKEN.to_owned()),
             (mode::UPDATE, Some(known)) => self.complete_update(token, &known.body)?,
-            (_, Some(known)) => {
-                let (original, given) = (shown_token(known, self.tables), std::mem::take(&mut token.description));
+            (_, known) => {
+                // The token of a bootstrap or of Consul's settings is one of holdfast's own.
+                let own = self.state.token(&token.accessor_id).filter(|it| it.is_management() && !it.is_expired(now));
+                let own = own.map(|own| ConsulToken { secret_id: String::new(), ..in_consuls_form(&own.body) });
+                let original = known.map(|known| shown_token(known, self.tables)).or(own).ok_or(NO_TOKEN)?;
+                let given = std::mem::take(&mut token.description);
                 let description = if given.is_empty() { original.description.clone() } else { given };
                 *token = ConsulToken { accessor_id: String::new(), description, ..original };
                 self.complete_new_token(token)?;
@@ -278,8 +329,11 @@ impl Write<'_> {
     }
 
     fn policy_links(&self, given: &[ConsulLink], written: &BTreeSet<&str>) -> Checked<Vec<ConsulLink>> {
-        let id_of = |name: &str| Some(self.tables.policy_by_name(name)?.body.id.clone());
-        self.links("policy", given, |id| written.contains(id) || self.tables.policy(id).is_some(), id_of)
+        let id_of = |name: &str| {
+            let unstored = self.unstored.as_ref().filter(|_| read_only::is_name(name));
+            Some(self.tables.policy_by_name(name).map(|row| &row.body).or(unstored)?.id.clone())
+        };
+        self.links("policy", given, |id| written.contains(id) || self.policy(id).is_some(), id_of)
     }
 
     /// Returns links as they are stored: by ID alone, and each once.

@@ -117,7 +117,8 @@ impl ConsulRequest<'_> {
 
     /// Answers `agent/version`. A build has no date, so that it can be reproduced.
     pub(super) fn agent_version(&self) -> PlanResult {
-        let version = json!({ "HumanVersion": CONSUL_VERSION, "SHA": CONSUL_REVISION, "BuildDate": NO_DATE, "FIPS": "" });
+        let version =
+            json!({ "HumanVersion": CONSUL_VERSION, "SHA": CONSUL_REVISION, "BuildDate": NO_DATE, "FIPS": "" });
         self.constant(version.to_string())
     }
 

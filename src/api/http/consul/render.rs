@@ -170,7 +170,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             let health = OperatorHealthReply::from_bytes(body)?;
             json(if health.healthy { 200 } else { 429 }, operator::health(&health, region_bytes))
         }
-        ConsulRendering::AutopilotState { region_bytes } => json(200, operator::state(&Msg::from_bytes(body)?, region_bytes)),
+        ConsulRendering::AutopilotState { region_bytes } => {
+            json(200, operator::state(&Msg::from_bytes(body)?, region_bytes))
+        }
         ConsulRendering::Transferred => json(200, r#"{"Success":true}"#.to_owned()),
         ConsulRendering::AgentHealth { is_text } => {
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)

@@ -20,8 +20,8 @@ pub(in crate::api::http) type Handler = fn(&ConsulRequest<'_>) -> PlanResult;
 const ALL: &[&str] = &["token", "pretty", "dc", "datacenter", "ns", "partition"];
 const READ: &[&str] = &["index", "wait", "stale", "max_stale", "consistent"];
 const VIEW: &[&str] = &["filter", "!peer", "!sameness-group"];
-const ACL: &[&str] = &["!servicename", "!expanded"];
-const ACL_LIST: &[&str] = &["policy", "role", "authmethod"];
+const ACL: &[&str] = &["!expanded"];
+const ACL_LIST: &[&str] = &["policy", "role", "authmethod", "servicename"];
 
 const NO_SERVICE: &str = "Missing service name";
 const NO_NODE: &str = "Missing node name";

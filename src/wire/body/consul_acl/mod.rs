@@ -23,6 +23,9 @@ use super::query::{QueryMeta, QueryOptions, WriteRequest};
 pub(crate) const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
 /// The name that the built-in policy has until it is renamed.
 pub(crate) const MANAGEMENT_POLICY_NAME: &str = "global-management";
+/// ID and name of the built-in policy that allows every read.
+pub(crate) const READ_ONLY_POLICY_ID: &str = "00000000-0000-0000-0000-000000000002";
+pub(crate) const READ_ONLY_POLICY_NAME: &str = "builtin/global-read-only";
 /// Accessor of the built-in token whose permissions callers without a token have.
 pub(crate) const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
 /// The text that Consul shows as the secret of that token.
@@ -41,7 +44,9 @@ pub(crate) mod kind {
     pub(crate) const BINDING_RULE: &str = "binding-rule";
     /// The tokens of one auth method. As a kind of its own, it is refused by servers that would list all tokens.
     pub(crate) const LOGIN: &str = "login";
-    pub(crate) const ALL: [&str; 6] = [POLICY, ROLE, TOKEN, METHOD, BINDING_RULE, LOGIN];
+    /// The tokens with the identity of one service, which are a kind for the same reason.
+    pub(crate) const OF_SERVICE: &str = "service-token";
+    pub(crate) const ALL: [&str; 7] = [POLICY, ROLE, TOKEN, METHOD, BINDING_RULE, LOGIN, OF_SERVICE];
 }
 
 /// The values of [`ConsulAclWriteRequest::mode`].
@@ -64,7 +69,7 @@ pub(crate) mod mode {
 impl ConsulAclWriteRequest {
     /// Creates a request in one of the modes.
     pub(crate) fn new(mode: &str, changes: ConsulAclChanges, write: WriteRequest) -> ConsulAclWriteRequest {
-        ConsulAclWriteRequest { mode: mode.to_owned(), changes, write }
+        ConsulAclWriteRequest { mode: mode.to_owned(), changes, write, is_strict: false }
     }
 }
 
@@ -76,6 +81,10 @@ wire_structs! {
         /// Up to [`MAX_CHANGES`] changes.
         changes: ConsulAclChanges = "Changes",
         ..write: WriteRequest,
+        + {
+            /// Whether deleting a missing or a built-in object is an error.
+            is_strict: bool = "Strict",
+        }
     }
 
     /// Arguments of Holdfast.ConsulACLRead. Expired tokens are never returned.
@@ -98,6 +107,10 @@ wire_structs! {
         + {
             /// Unless empty, selects the binding rules or the logins of the auth method with this name.
             auth_method: String = "AuthMethod",
+            /// Unless empty, selects the tokens that have the identity of this service.
+            service: String = "ServiceName",
+            /// Whether the built-in policy for reading is shown even before it is stored.
+            has_built_in: bool = "BuiltIn",
         }
     }
 

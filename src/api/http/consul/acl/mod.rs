@@ -30,7 +30,7 @@ impl ConsulRequest<'_> {
     /// Refuses a request below `/v1/acl/` with a parameter that its route refuses, or for `acl` with a lent token.
     pub(super) fn check_acl(&self) -> Result<(), Refusal> {
         let mut refused = self.route.parameters().filter_map(|name| name.strip_prefix('!'));
-        if let Some(name) = refused.find(|name| self.query.non_empty(name).is_some()) {
+        if let Some(name) = refused.find(|name| self.query.has(name)) {
             return Err(refusal(400, &format!("the parameter {name} is not served")));
         }
         // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
@@ -71,11 +71,21 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn list_acls(&self, kind: &str) -> PlanResult {
-        let [policy, role, auth_method] = ["policy", "role", "authmethod"].map(|name| self.query.text(name));
+        let [policy, role, auth_method, service] =
+            ["policy", "role", "authmethod", "servicename"].map(|name| self.query.text(name));
         let secrets = kind == kind::TOKEN;
-        let kind = if kind == kind::TOKEN && !auth_method.is_empty() { kind::LOGIN } else { kind }.to_owned();
+        let kind = match kind {
+            kind::TOKEN if !service.is_empty() && [&policy, &role, &auth_method].iter().any(|it| !it.is_empty()) => {
+                return Err(refusal(400, "can only filter by one of policy, role, servicename and authmethod"));
+            }
+            kind::TOKEN if !service.is_empty() => kind::OF_SERVICE,
+            kind::TOKEN if !auth_method.is_empty() => kind::LOGIN,
+            _ => kind,
+        };
         let arguments = ConsulAclReadRequest {
-            kind,
+            kind: kind.to_owned(),
+            service,
+            has_built_in: true,
             policy,
             role,
             auth_method,
@@ -96,8 +106,15 @@ impl ConsulRequest<'_> {
 
     pub(super) fn read_acl(&self, kind: &str, id: &str, name: &str) -> PlanResult {
         let (id, name, query) = (id.to_owned(), name.to_owned(), self.read()?);
-        let arguments =
-            ConsulAclReadRequest { kind: kind.to_owned(), id, name, secrets: true, query, ..Default::default() };
+        let arguments = ConsulAclReadRequest {
+            kind: kind.to_owned(),
+            id,
+            name,
+            secrets: true,
+            has_built_in: true,
+            query,
+            ..Default::default()
+        };
         self.call(methods::ConsulAclRead, &arguments, rendering(kind))
     }
 
@@ -150,7 +167,8 @@ impl ConsulRequest<'_> {
     }
 
     fn write_acls(&self, mode: &str, changes: ConsulAclChanges, rendering: ConsulRendering) -> PlanResult {
-        let arguments = ConsulAclWriteRequest::new(mode, changes, self.write());
+        let arguments =
+            ConsulAclWriteRequest { is_strict: true, ..ConsulAclWriteRequest::new(mode, changes, self.write()) };
         self.call(methods::ConsulAclWrite, &arguments, rendering)
     }
 }

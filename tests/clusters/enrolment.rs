@@ -12,6 +12,7 @@ mod machine_profiles;
 mod one_server;
 mod page;
 mod permissions;
+mod prefixes;
 mod profiles;
 mod rebuilds;
 mod releases;

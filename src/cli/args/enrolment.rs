@@ -8,10 +8,36 @@ use clap::{ArgGroup, Args, Subcommand};
 use crate::base::host::{Host, not_an_address, split_address};
 use crate::base::time;
 
+/// Maximum length of the prefix of a tree, which is that of a variable's path.
+const PREFIX_BYTES_MAX: usize = 128;
+
 /// Checks a server's address.
 fn parse_address(text: &str) -> Result<String, String> {
     split_address(text).map_err(|why| not_an_address(text, &why))?;
     Host::parse_with_port(text).map(|_| text.to_owned()).ok_or_else(|| not_an_address(text, "the host is wrong"))
+}
+
+/// Checks the prefix of a tree of variables. An empty one is refused, since an unset shell variable would grant all.
+fn parse_prefix(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
+    if (1..=PREFIX_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "a prefix has 1 to {PREFIX_BYTES_MAX} letters, digits and - _ ~ /, and no wildcard; write app/ for the \
+         variables below app, or / for all"
+    ))
+}
+
+/// The flags that grant access to variables without a policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct PrefixArgs {
+    /// Allow reading the variables below this path; can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = parse_prefix)]
+    pub read: Vec<String>,
+    /// Also allow writing, deleting, locks, history and undo; can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = parse_prefix)]
+    pub write: Vec<String>,
 }
 
 /// The flags that describe this machine.
@@ -107,6 +133,7 @@ pub(crate) struct JoinArgs {
 /// Arguments of `holdfast join-token`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(subcommand_negates_reqs = true, group = ArgGroup::new("kind").required(true))]
+#[command(group = ArgGroup::new("trees").args(["read", "write"]).multiple(true).conflicts_with("server"))]
 pub(crate) struct JoinTokenArgs {
     /// Make a token for one server
     #[arg(long, group = "kind")]
@@ -117,12 +144,15 @@ pub(crate) struct JoinTokenArgs {
     /// Let any number of agents use the token, as machine images need
     #[arg(long, conflicts_with = "server")]
     pub reusable: bool,
-    /// Namespace in which the agent may publish services [default: default]
+    /// Namespace of the agent's services, and of --read and --write [default: default]
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub namespace: Option<String>,
     /// A service that the agent may publish, with "*" as a wildcard; can be given more than once [default: all]
     #[arg(long, value_name = "PATTERN", conflicts_with = "server")]
     pub service: Vec<String>,
+    /// The variables of root and the group holdfast-access on the agent's machine.
+    #[command(flatten)]
+    pub prefixes: PrefixArgs,
     /// A policy for root and the group holdfast-access on the agent's machine; can be given more than once
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub policy: Vec<String>,
@@ -181,7 +211,7 @@ pub(crate) enum EnrolmentCommand {
         agents: RevokedAgents,
     },
     /// Replace the permissions of machines
-    #[command(after_help = "Example: holdfast enrolment grant --policy web web3")]
+    #[command(after_help = "Example: holdfast enrolment grant --read app/ --write jobs/ web3")]
     Grant(GrantArgs),
 }
 
@@ -204,8 +234,15 @@ pub(crate) struct RevokedAgents {
 
 /// Arguments of `holdfast enrolment grant`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(group = ArgGroup::new("permissions").required(true).multiple(true))]
+#[command(group = ArgGroup::new("permissions").args(["read", "write"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("trees").args(["read", "write"]).multiple(true))]
 pub(crate) struct GrantArgs {
+    /// The variables of the machines.
+    #[command(flatten)]
+    pub prefixes: PrefixArgs,
+    /// Namespace of --read and --write [default: default]
+    #[arg(long, value_name = "NAME", requires = "trees")]
+    pub namespace: Option<String>,
     /// A policy of the machines; can be given more than once
     #[arg(long, value_name = "NAME", group = "permissions")]
     pub policy: Vec<String>,
@@ -213,7 +250,7 @@ pub(crate) struct GrantArgs {
     #[arg(long, value_name = "NAME", group = "permissions")]
     pub role: Vec<String>,
     /// Take all permissions away
-    #[arg(long, group = "permissions", conflicts_with_all = ["policy", "role"])]
+    #[arg(long, group = "permissions", conflicts_with_all = ["policy", "role", "read", "write"])]
     pub none: bool,
     /// Change all machines of this join token, also those that join later
     #[arg(long, value_name = "ID", conflicts_with = "agents")]
@@ -259,17 +296,24 @@ pub(crate) enum ProfileCommand {
         dir: Option<PathBuf>,
     },
     /// Make a profile for a colleague or a job
-    #[command(after_help = "Example: holdfast profile create --policy backup --out backup.json backup-job")]
-    #[command(group = ArgGroup::new("permissions").required(true))]
+    #[command(after_help = "Example: holdfast profile create --write shop/ --out ann.json ann")]
+    #[command(group = ArgGroup::new("permissions").args(["read", "write"]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("trees").args(["read", "write"]).multiple(true))]
     Create {
+        /// The variables of its token.
+        #[command(flatten)]
+        prefixes: PrefixArgs,
+        /// Namespace of --read and --write [default: default]
+        #[arg(long, value_name = "NAME", requires = "trees")]
+        namespace: Option<String>,
         /// A policy of its token; can be given more than once
         #[arg(long, value_name = "NAME", group = "permissions")]
         policy: Vec<String>,
         /// Give it a management token
-        #[arg(long, group = "permissions")]
+        #[arg(long, group = "permissions", conflicts_with_all = ["policy", "read_only", "read", "write"])]
         admin: bool,
         /// Let it see nodes, services, health and the names of variables, but no value
-        #[arg(long, group = "permissions")]
+        #[arg(long, group = "permissions", conflicts_with_all = ["policy", "write"])]
         read_only: bool,
         /// Time after which it ends [default: never]
         #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]

@@ -35,7 +35,7 @@ pub(crate) use self::consul::ConsulCommand;
 pub(crate) use self::doctor::DoctorArgs;
 pub(crate) use self::enrolment::{
     CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, LeaveArgs,
-    MachineArgs, ProfileCommand, RevokedAgents,
+    MachineArgs, PrefixArgs, ProfileCommand, RevokedAgents,
 };
 pub(crate) use self::kv::{KvCommand, KvHistoryArgs, KvUndoArgs};
 pub(crate) use self::node::{NodeCommand, ServiceCommand};

@@ -19,7 +19,7 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 use crate::wire::methods::{self, Unary};
 
-use super::{agents, revoke, whole_seconds};
+use super::{agents, policies, revoke, whole_seconds};
 
 pub(super) fn read<M: Unary<Request = GenericRequest>>(context: &Context, method: M) -> Result<M::Reply, Failure> {
     Ok(context.client().invoke(method, &GenericRequest { query: context.fresh_query() })?)
@@ -97,12 +97,13 @@ pub(in crate::cli) fn join_token(
     let list = || read(context, methods::JoinTokenList).map(|reply| reply.tokens);
     match &args.command {
         None => {
+            let wanted = policies::of_prefixes(&args.prefixes, args.namespace.as_deref())?;
             let request = JoinTokenRequest {
                 role: if args.server { EnrolledRole::Server } else { EnrolledRole::Agent },
                 is_reusable: args.reusable,
                 ttl_secs: args.ttl.map_or(JOIN_TOKEN_SECS, whole_seconds),
                 services: args.service.clone(),
-                policies: args.policy.clone(),
+                policies: policies::store(context, &args.policy, wanted)?,
                 roles: args.role.clone(),
                 is_ephemeral: args.ephemeral,
                 grants_keys: args.consul_keys,

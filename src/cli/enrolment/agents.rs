@@ -17,7 +17,7 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::methods::{self};
 
 use super::revoke::{self, Wanted};
-use super::{admin, whole_seconds};
+use super::{admin, policies, whole_seconds};
 
 /// The cluster's agents and join tokens at one time.
 struct Listed {
@@ -138,7 +138,8 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
     let agents = rows.iter().map(|row| row.id.clone()).collect();
     let is_of_token = |row: &&EnrolmentStub| row.machine_profile.as_ref().is_some_and(|it| it.join_token == join_token);
     rows.extend(listed.agents.iter().filter(is_of_token));
-    let (policies, roles) = (args.policy.clone(), args.role.clone());
+    let wanted = policies::of_prefixes(&args.prefixes, args.namespace.as_deref())?;
+    let (policies, roles) = (policies::store(context, &args.policy, wanted)?, args.role.clone());
     let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
     let index = admin::write(context, methods::EnrolmentGrant, &request)?;
     let is_valid = |token: &&JoinTokenStub| args.join_token.is_none() && token.status == JoinTokenStatus::Valid.word();
@@ -151,7 +152,7 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
         }
     }
     let names: Vec<&String> = rows.iter().map(|row| &row.name).collect();
-    let value = json!({ "index": index, "agents": names, "policies": args.policy, "roles": args.role });
+    let value = json!({ "index": index, "agents": names, "policies": request.policies, "roles": args.role });
     let later = if args.join_token.is_some() { ", and of those that join with the token later" } else { "" };
     let plural = if rows.len() == 1 { "" } else { "s" };
     context.print(out, &value, &format!("Replaced the permissions of {} machine{plural}{later}", rows.len()))

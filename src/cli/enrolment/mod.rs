@@ -11,6 +11,7 @@ pub(super) mod leave;
 mod machine;
 pub(super) mod machine_profile;
 mod own_server;
+mod policies;
 pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;

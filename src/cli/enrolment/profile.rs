@@ -4,7 +4,6 @@
 
 mod addresses;
 mod end;
-mod read_only;
 mod source;
 
 use std::fs;
@@ -35,7 +34,7 @@ pub(super) use self::source::Source;
 pub(in crate::cli) use self::source::{check_is_file, is_content, withhold};
 use super::machine::Machine;
 use super::machine_profile::renewal;
-use super::{admin, explained, profile_use, whole_seconds};
+use super::{admin, explained, policies, profile_use, whole_seconds};
 
 /// Environment variable that names the profile's file, or has its content.
 pub(in crate::cli) const VARIABLE: &str = "HOLDFAST_PROFILE";
@@ -204,16 +203,28 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
             let path = file_for(&machine, dir.as_deref())?;
             (Source::File(path.clone()), make_administrator(&machine, &path)?)
         }
-        ProfileCommand::Create { policy, admin, read_only, ttl, out: path, name, fixed_address } => {
+        ProfileCommand::Create {
+            prefixes,
+            namespace,
+            policy,
+            admin,
+            read_only,
+            ttl,
+            out: path,
+            name,
+            fixed_address,
+        } => {
             if ttl.is_some_and(|ttl| ttl.as_secs() == 0) {
                 return Err(Failure::Usage("--ttl must be at least 1s".to_owned()));
             }
             if path.is_file() {
                 return Err(Failure::in_file(path, "the file exists already; remove it, or choose another --out"));
             }
+            let mut wanted = policies::of_prefixes(prefixes, namespace.as_deref())?;
+            wanted.extend(read_only.then(policies::read_only));
             let file = PrivateFile::create(path)?;
             let request = EnrolRequest {
-                policies: if *read_only { vec![read_only::write_policy(context)?] } else { policy.clone() },
+                policies: policies::store(context, policy, wanted)?,
                 ttl_secs: ttl.map_or(0, whole_seconds),
                 is_management: *admin,
                 write: context.write(),

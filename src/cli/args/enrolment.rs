@@ -211,6 +211,8 @@ pub(crate) enum EnrolmentCommand {
         agents: RevokedAgents,
     },
     /// Replace the permissions of machines
+    ///
+    /// For a machine that has never had permissions, the command prints a "holdfast join" to run there.
     #[command(after_help = "Example: holdfast enrolment grant --read app/ --write jobs/ web3")]
     Grant(GrantArgs),
 }

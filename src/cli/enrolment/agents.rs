@@ -11,13 +11,18 @@ use crate::cli::args::{GrantArgs, RevokedAgents};
 use crate::cli::kv::confirm;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
+use crate::edge::enrolment::found::JOIN_TOKEN_SECS;
 use crate::state::enrolment::JoinTokenStatus;
-use crate::wire::enrolment::{EnrolmentStub, GrantRequest, JoinTokenListResponse, JoinTokenStub};
+use crate::wire::enrolment::{EnrolmentStub, GrantRequest, JoinTokenListResponse, JoinTokenRequest, JoinTokenStub};
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::methods::{self};
 
 use super::revoke::{self, Wanted};
 use super::{admin, policies, whole_seconds};
+
+/// The only service that a new agent could publish with a token from `enrolment grant`. The machines for which the token
+/// is meant keep their own permission to publish, and must not gain a wider one by joining anew.
+const NO_SERVICE: &str = "_none";
 
 /// The cluster's agents and join tokens at one time.
 struct Listed {
@@ -127,23 +132,41 @@ pub(super) fn revoke(
     context.print(out, &json!({ "index": index, "revoked": revoked }), &format!("Revoked {}", count_of(&rows)))
 }
 
-/// Runs `enrolment grant`.
+/// Makes the join tokens with which machines that have no profile get one with the permissions of `granted`. Returns
+/// each token's text with the names of its machines.
 ///
-/// # Errors
-/// A call fails, a name is unknown, or a machine has no profile.
-pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) -> Result<Exit, Failure> {
-    let listed = Listed::read(context)?;
-    let join_token = args.join_token.as_deref().map(|typed| listed.token_id(typed)).transpose()?.unwrap_or_default();
-    let mut rows = listed.named(args.agents.iter())?;
-    let agents = rows.iter().map(|row| row.id.clone()).collect();
-    let is_of_token = |row: &&EnrolmentStub| row.machine_profile.as_ref().is_some_and(|it| it.join_token == join_token);
-    rows.extend(listed.agents.iter().filter(is_of_token));
-    let wanted = policies::of_prefixes(&args.prefixes, args.namespace.as_deref())?;
-    let (policies, roles) = (policies::store(context, &args.policy, wanted)?, args.role.clone());
-    let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
-    let index = admin::write(context, methods::EnrolmentGrant, &request)?;
-    let is_valid = |token: &&JoinTokenStub| args.join_token.is_none() && token.status == JoinTokenStatus::Valid.word();
-    for token in listed.tokens.tokens.iter().filter(is_valid) {
+/// The servers cannot send a profile to a machine, since the agent must never be able to get it: root has to ask.
+fn tokens_for_profiles<'a>(
+    context: &Context,
+    rows: &[&'a EnrolmentStub],
+    granted: &GrantRequest,
+) -> Result<Vec<(String, Vec<&'a str>)>, Failure> {
+    let mut tokens = Vec::new();
+    // A machine becomes one of the token's, and must neither lose nor gain its end.
+    for is_ephemeral in [false, true] {
+        let of_kind = rows.iter().filter(|row| row.is_ephemeral == is_ephemeral);
+        let names: Vec<&str> = of_kind.map(|row| row.name.as_str()).collect();
+        if names.is_empty() {
+            continue;
+        }
+        let request = JoinTokenRequest {
+            role: EnrolledRole::Agent,
+            is_reusable: names.len() > 1,
+            ttl_secs: JOIN_TOKEN_SECS,
+            services: vec![NO_SERVICE.to_owned()],
+            policies: granted.policies.clone(),
+            roles: granted.roles.clone(),
+            is_ephemeral,
+            ..JoinTokenRequest::default()
+        };
+        tokens.push((admin::make_join_token(context, request, &[])?.to_text(), names));
+    }
+    Ok(tokens)
+}
+
+/// Warns of each valid join token with which one of these machines could get other permissions.
+fn warn_of_tokens(listed: &Listed, rows: &[&EnrolmentStub]) {
+    for token in listed.tokens.tokens.iter().filter(|token| token.status == JoinTokenStatus::Valid.word()) {
         if rows.iter().any(|row| tokens_of(row).any(|id| *id == token.id)) {
             let id = output::clean(&token.id);
             log_line(&format!(
@@ -151,9 +174,52 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
             ));
         }
     }
+}
+
+/// Runs `enrolment grant`.
+///
+/// # Errors
+/// A call fails, or a name is unknown.
+pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) -> Result<Exit, Failure> {
+    let listed = Listed::read(context)?;
+    let join_token = args.join_token.as_deref().map(|typed| listed.token_id(typed)).transpose()?.unwrap_or_default();
+    // The servers refuse a revoked agent.
+    let lacks_profile = |row: &&EnrolmentStub| row.machine_profile.is_none() && !row.is_revoked;
+    let (mut waiting, mut rows): (Vec<_>, Vec<_>) =
+        listed.named(args.agents.iter())?.into_iter().partition(lacks_profile);
+    let agents = rows.iter().map(|row| row.id.clone()).collect();
+    let is_of_token = |row: &&EnrolmentStub| row.machine_profile.as_ref().is_some_and(|it| it.join_token == join_token);
+    rows.extend(listed.agents.iter().filter(is_of_token));
+    let has_joined_with_it = |row: &&EnrolmentStub| !join_token.is_empty() && row.join_token == join_token;
+    waiting.extend(listed.agents.iter().filter(has_joined_with_it).filter(lacks_profile));
+    let grants = |token: &JoinTokenStub| token.id == join_token && token.policies.len() + token.roles.len() > 0;
+    let changes_profiles = !rows.is_empty() || waiting.is_empty() || listed.tokens.tokens.iter().any(grants);
+
+    let wanted = policies::of_prefixes(&args.prefixes, args.namespace.as_deref())?;
+    let (policies, roles) = (policies::store(context, &args.policy, wanted)?, args.role.clone());
+    let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
+    let (mut index, mut lines) = (0, Vec::new());
+    if changes_profiles {
+        index = admin::write(context, methods::EnrolmentGrant, &request)?;
+        let later = if args.join_token.is_some() { ", and of those that join with the token later" } else { "" };
+        let plural = if rows.len() == 1 { "" } else { "s" };
+        lines.push(format!("Replaced the permissions of {} machine{plural}{later}", rows.len()));
+    } else if args.none {
+        lines.push("These machines have no permissions".to_owned());
+    } else if args.join_token.is_some() {
+        log_line("warning: machines that join with that token later get no permissions; make another for them");
+    }
+    if args.join_token.is_none() {
+        warn_of_tokens(&listed, &rows);
+    }
+    let tokens = if args.none { Vec::new() } else { tokens_for_profiles(context, &waiting, &request)? };
+    for (token, names) in &tokens {
+        let names = output::clean(&names.join(", "));
+        lines.push(format!("To finish, run this as root on {names} within 24 hours:\n  holdfast join {token}"));
+    }
     let names: Vec<&String> = rows.iter().map(|row| &row.name).collect();
-    let value = json!({ "index": index, "agents": names, "policies": request.policies, "roles": args.role });
-    let later = if args.join_token.is_some() { ", and of those that join with the token later" } else { "" };
-    let plural = if rows.len() == 1 { "" } else { "s" };
-    context.print(out, &value, &format!("Replaced the permissions of {} machine{plural}{later}", rows.len()))
+    let to_join: Vec<_> = tokens.iter().map(|(token, names)| json!({ "agents": names, "token": token })).collect();
+    let value =
+        json!({ "index": index, "agents": names, "policies": request.policies, "roles": args.role, "join": to_join });
+    context.print(out, &value, &lines.join("\n"))
 }

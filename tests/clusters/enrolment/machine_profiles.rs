@@ -294,3 +294,46 @@ fn a_command_that_no_server_answers_names_the_profile_that_has_the_address() {
     fs::copy(&fleet.profile, &own).unwrap();
     says(&mut owner(&web), &format!("your profile {}", own.display()));
 }
+
+#[test]
+fn a_grant_reaches_machines_that_joined_with_the_token_of_init() {
+    let (fleet, _hf1, _) = with_secret();
+    let [web, db, short] = ["web", "db", "short"].map(Machine::new);
+    for machine in [&web, &db] {
+        join(machine, &[&fleet.agent_token]);
+    }
+    join(&short, &[&fleet.token(&["--agent", "--ephemeral"])]);
+    let grant = |more: &[&str]| fleet.json(&[&["enrolment", "grant"], more].concat())["join"].take();
+    assert_eq!(grant(&["--none", "web"]), json!([]));
+
+    let printed = fleet.ok(&["enrolment", "grant", "--read", "app/", "web"]);
+    let token = printed.split("holdfast join ").nth(1).unwrap().trim();
+    join(&web, &[token]);
+    assert_reads(&web);
+    assert!(try_join(&db, &[token]).failed(1).contains("has been used"));
+    on(&web, &["var", "lock", "jobs/a", "--", "true"]).failed(1);
+
+    let tokens = grant(&["--read", "app/", "--write", "jobs/", "web", "db", "short"]);
+    on(&web, &["var", "lock", "jobs/a", "--", "true"]).ok();
+    for (nth, machine) in [&db, &short].into_iter().enumerate() {
+        assert_eq!(tokens[nth]["agents"], json!([machine.name]));
+        join(machine, &[tokens[nth]["token"].as_str().unwrap()]);
+        assert_reads(machine);
+    }
+    let ephemeral = fleet.enrolments().into_iter().filter(|row| row["ephemeral"] == true);
+    assert_eq!(ephemeral.map(|row| row["name"].clone()).collect::<Vec<_>>(), ["short"]);
+}
+
+#[test]
+fn a_grant_to_a_token_without_permissions_reaches_its_machines() {
+    let (fleet, _hf1, _) = with_secret();
+    let machines = ["web", "db"].map(Machine::new);
+    for machine in &machines {
+        join(machine, &[&fleet.agent_token]);
+    }
+    let granted = fleet.json(&["enrolment", "grant", "--read", "app/", "--join-token", &fleet.agent_token]);
+    for machine in &machines {
+        join(machine, &[granted["join"][0]["token"].as_str().unwrap()]);
+        assert_reads(machine);
+    }
+}

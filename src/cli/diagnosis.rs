@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::api::methods::{Permission, row};
+use crate::cli::args::{Command, VarCommand};
 use crate::cli::enrolment::machine_profile::choice::with_readers;
 use crate::cli::{Context, Failure};
 use crate::client::{Class, Error};
@@ -35,11 +36,26 @@ pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
     if is_leaderless { Failure::Call(Error::answered(NO_LEADER)) } else { failure }
 }
 
-/// Returns a sentence about the cause of a failure, if one can be found.
-pub(super) fn detail(context: &Context, failure: &Failure) -> Option<String> {
+/// Returns the permissions that a command needs on each of its variables, if it needs several. Its first refused call
+/// shows only one of them.
+pub(super) fn joint_permissions(command: &Command) -> Option<&'static str> {
+    let Command::Var(command) = command else { return None };
+    match command {
+        VarCommand::Lock(lock) if lock.command.is_some() => None,
+        VarCommand::Lock(_) | VarCommand::Set { .. } | VarCommand::Unset { .. } | VarCommand::Import(_) => {
+            Some("variables:read and variables:write")
+        }
+        VarCommand::Undo(_) => Some("variables:history and variables:write"),
+        VarCommand::History(history) if history.erase => Some("variables:history and variables:destroy"),
+        _ => None,
+    }
+}
+
+/// Returns a sentence about the cause of a failure, if one can be found. `joint` is from [`joint_permissions`].
+pub(super) fn detail(context: &Context, failure: &Failure, joint: Option<&str>) -> Option<String> {
     match failure {
         Failure::Call(Error::Answered { class: Class::NotLeader, .. }) => why_leaderless(context),
-        _ if failure.kind() == ErrorKind::Denied => why_denied(context),
+        _ if failure.kind() == ErrorKind::Denied => why_denied(context, joint),
         _ => None,
     }
 }
@@ -60,10 +76,10 @@ fn why_leaderless(context: &Context) -> Option<String> {
 }
 
 /// Says what is wrong with the token, or else the permission that the denied request needs.
-pub(super) fn why_denied(context: &Context) -> Option<String> {
+pub(super) fn why_denied(context: &Context, joint: Option<&str>) -> Option<String> {
     // Read the record first, because the request below may be denied too.
     let denied = context.interactive.as_ref().and_then(|shared| shared.denied());
-    let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
+    let needs = denied.and_then(|(method, argument)| needed(&method, &argument, joint));
     let holder = match call(context, methods::AclWhoAmI, context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
         Err(error) if !context.token.is_empty() => {
@@ -136,10 +152,12 @@ fn holder(token: &AclToken) -> Option<String> {
 }
 
 /// Returns the permission that a request needs, in the notation of holdfast-rights(7).
-fn needed(method: &str, argument: &[u8]) -> Option<String> {
+fn needed(method: &str, argument: &[u8], joint: Option<&str>) -> Option<String> {
     let (required, permission) = row(method).map(|row| (row.permission, row.permission.notation()))?;
     let on = |permission: &str, path: &str, namespace: &str| {
         let namespace = if namespace.is_empty() { "default" } else { namespace };
+        // Only an undo that removes a variable needs `destroy`.
+        let permission = joint.filter(|_| permission != "variables:destroy").unwrap_or(permission);
         format!("{permission} on {path:?} in the namespace {namespace:?}")
     };
     let needs = match (method, required) {

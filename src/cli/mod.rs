@@ -177,6 +177,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
     let selected = target::select(&mut context, &mut cli.command);
     let mut watched = long_commands::Output::new(&context, &cli.command, out);
     let out: &mut dyn Write = &mut watched;
+    let joint_permissions = diagnosis::joint_permissions(&cli.command);
     let outcome = match cli.command {
         _ if selected.is_err() => selected.map(|()| Exit::Done),
         Command::Status { .. } => status::run(&context, out),
@@ -215,7 +216,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
         let failure = diagnosis::unified(&context, failure);
         // A command such as `join` makes its calls at other addresses than the context's.
         let uses_address = calls_server || context.address_origin != given_address(&cli.global).1;
-        *detail = diagnosis::detail(&context, &failure).or_else(|| {
+        *detail = diagnosis::detail(&context, &failure, joint_permissions).or_else(|| {
             (uses_address && is_unanswered(&failure, is_bench)).then(|| about_address(&cli.global, &context))
         });
         let is_unreached = lacks_profile && failure.exit() == Exit::Unreachable;

@@ -60,7 +60,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
     } else {
         print(out, &overview)?;
         let is_denied = overview.nodes.as_ref().is_err_and(|text| ErrorKind::of_reply(text) == ErrorKind::Denied);
-        if let Some(why) = is_denied.then(|| diagnosis::why_denied(context)).flatten() {
+        if let Some(why) = is_denied.then(|| diagnosis::why_denied(context, None)).flatten() {
             log_line(&output::clean(&why));
         }
     }

@@ -265,7 +265,7 @@ fn is_unanswered(failure: &Failure, is_bench: bool) -> bool {
     failure.exit() == Exit::Unreachable && (is_bench || matches!(failure, Failure::Call(_)))
 }
 
-/// Says where the address is from, and why no profile has given it.
+/// Says where the address is from, and why no profile has given it or how to change the profile's.
 fn about_address(global: &Global, context: &Context) -> String {
     let advice = || format!("to call another, give --address or {}, or use a profile", args::ADDRESS_VARIABLE);
     let remark = || {
@@ -273,8 +273,8 @@ fn about_address(global: &Global, context: &Context) -> String {
         let is_given = global.address.is_some() || environment(args::ADDRESS_VARIABLE).is_some();
         why_unused.or_else(|| (!is_given && context.settings.addresses() == [args::DEFAULT_ADDRESS]).then(advice))
     };
-    context.about_address()
-        + &(!context.has_profile).then(remark).flatten().map_or(String::new(), |why| format!("; {why}"))
+    let remark = if context.has_profile { profile_use::how_to_follow_move(context) } else { remark() };
+    context.about_address() + &remark.map_or(String::new(), |why| format!("; {why}"))
 }
 
 /// Refuses a command that must write the profile, if the profile has no file.
@@ -282,6 +282,7 @@ fn check_profile_is_file(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Init(_) => profile::check_is_file("init"),
         Command::Profile(ProfileCommand::Admin { .. }) => profile::check_is_file("profile admin"),
+        Command::Profile(ProfileCommand::SetServers { .. }) => profile::check_is_file("profile set-servers"),
         // The caller's own profile is shut out unless it keeps the new CA.
         Command::Ca(CaCommand::Rotate { compromised: true, .. }) => profile::check_is_file("ca rotate --compromised"),
         _ => Ok(()),

@@ -31,6 +31,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
             | Command::Leave(_)
             | Command::Ca(CaCommand::Rotate { compromised: true, .. })
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. } | ProfileCommand::Renew)
+            | Command::Profile(ProfileCommand::SetServers { .. })
             | Command::Doctor(_)
             | Command::Consul(ConsulCommand::Check { .. })
             | Command::Kv(KvCommand::Export { snapshot: Some(_), .. })

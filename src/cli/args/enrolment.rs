@@ -338,6 +338,15 @@ pub(crate) enum ProfileCommand {
         #[arg(long)]
         token: bool,
     },
+    /// Give the profile in use new addresses, after all servers have moved
+    ///
+    /// One server is enough, since the profile learns the others. The file changes only if the cluster answers.
+    #[command(after_help = "Example: holdfast profile set-servers 10.0.1.1:4647")]
+    SetServers {
+        /// The RPC addresses of one or more servers
+        #[arg(value_name = "HOST:PORT", required = true, value_delimiter = ',', value_parser = parse_address)]
+        servers: Vec<String>,
+    },
     /// Get a new certificate and the servers' addresses for the profile in use, and store them
     #[command(after_help = "Example: holdfast profile renew")]
     Renew,

@@ -245,6 +245,11 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
             }
             (source, profile)
         }
+        ProfileCommand::SetServers { servers } => {
+            let source = profile_use::own_or_machine()?;
+            let profile = profile_use::open(&source, context)?.set_servers(servers)?;
+            (source, profile)
+        }
         ProfileCommand::Renew => {
             let source = profile_use::own_or_machine()?;
             (source.clone(), renewal::renew(context, &source)?)

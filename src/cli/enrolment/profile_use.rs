@@ -143,6 +143,11 @@ pub(in crate::cli) fn why_unused(global: &Global) -> Option<String> {
     Some(format!("{whose} profile was not used, because {cause} disables it"))
 }
 
+/// Returns the remedy for servers that have moved, if the command has called the addresses of a profile.
+pub(in crate::cli) fn how_to_follow_move(context: &Context) -> Option<String> {
+    in_use(context).filter(|profile| profile.origin() == context.address_origin).map(|profile| profile.move_remedy())
+}
+
 /// Whether the caller has a profile, used or not.
 fn has_own() -> bool {
     chosen().is_some_and(|source| source.file().is_none_or(Path::exists))

@@ -280,7 +280,10 @@ fn a_command_that_no_server_answers_names_the_profile_that_has_the_address() {
     hf1.kill();
     let says = |command: &mut Command, end: &str| {
         let text = Ran::of(command.args(READ).output().unwrap()).failed(3);
-        assert!(text.ends_with(&format!("the address {} is from {end}\n", hf1.rpc)), "{text}");
+        let remedy = if end.contains("this machine's") { "join --peer" } else { "profile set-servers" };
+        let advice = format!("; if all servers have moved, run \"holdfast {remedy} HOST:PORT\"");
+        let rest = if end.ends_with("disables it") { "\n" } else { &advice };
+        assert!(text.contains(&format!("the address {} is from {end}{rest}", hf1.rpc)), "{text}");
     };
     let named = format!("the profile {}, which HOLDFAST_PROFILE names", fleet.profile.display());
     says(&mut fleet.cli(), &named);

@@ -270,3 +270,27 @@ fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
         require(stored(&file)["servers"] == json!([advertised]), (ran, stored(&file)["servers"].clone()))
     });
 }
+
+#[test]
+fn set_servers_follows_a_move_and_stores_only_addresses_of_the_cluster() {
+    let ((fleet, hf1), (_, foreign)) = (Fleet::init(&[]), Fleet::init(&[]));
+    let (gone, new) = ("127.0.0.1:1", hf1.rpc.to_string());
+    for (name, options) in [("plain", &[][..]), ("fixed", &["--fixed-address", gone])] {
+        let file = create(&fleet, hf1.dir(), name, options);
+        let mut before = stored(&file);
+        (before["servers"], before["advertised"]) = (json!([gone]), json!([gone]));
+        fs::write(&file, before.to_string()).unwrap();
+        let list = || run(with(&fleet, &file, &["var", "list"]));
+        let set = |address: &str| run(with(&fleet, &file, &["profile", "set-servers", "--json", address]));
+        assert!(list().failed(3).contains("holdfast profile set-servers"));
+        for wrong in ["127.0.0.1:2".to_owned(), foreign.rpc.to_string()] {
+            set(&wrong).failed(3);
+            assert!(stored(&file) == before, "{wrong}");
+        }
+        let shown = set(&new).json();
+        assert_eq!((&shown["servers"], &shown["fixed"]), (&json!([new]), &json!(name == "fixed")));
+        list().ok();
+        let content = fs::read_to_string(&file).unwrap();
+        assert!(run(with(&fleet, content, &["profile", "set-servers", &new])).failed(2).contains("must name a file"));
+    }
+}

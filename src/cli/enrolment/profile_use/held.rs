@@ -150,6 +150,13 @@ impl Held {
         if self.agent_dir.is_some() { JOIN_AGAIN } else { NEW_PROFILE }
     }
 
+    /// Returns the remedy for a profile whose servers have all moved.
+    pub(super) fn move_remedy(&self) -> String {
+        let command = if self.agent_dir.is_some() { "join --peer" } else { "profile set-servers" };
+        let place = if self.source.file().is_some() { "" } else { " on the profile's file, and pass the new content" };
+        format!("if all servers have moved, run \"holdfast {command} HOST:PORT\"{place}")
+    }
+
     /// Returns the error for a profile that is revoked.
     pub(super) fn revocation(&self) -> Failure {
         let (name, source) = (output::clean(&self.profile.credentials.record.name), &self.source);

@@ -165,6 +165,10 @@ impl ProfileInUse {
         self.held().source.origin()
     }
 
+    pub(super) fn move_remedy(&self) -> String {
+        self.held().move_remedy()
+    }
+
     pub(super) fn forget(&self, address: &str) {
         let mut held = self.held();
         held.profile.forget(address);
@@ -186,12 +190,25 @@ impl ProfileInUse {
     /// # Errors
     /// [`Failure::Lost`] if another attempt may succeed. Otherwise the profile is revoked, or is not the caller's file.
     pub(in crate::cli::enrolment) fn renew_and_store(&self) -> Result<Profile, Failure> {
+        let origin = self.origin();
+        self.store_renewed(&format!("the addresses are from {origin}; {}", self.move_remedy()))
+    }
+
+    /// Replaces the addresses, and goes on like [`ProfileInUse::renew_and_store`]. The file stays as it is unless a server
+    /// accepts the profile. Fixed addresses stay fixed.
+    pub(in crate::cli::enrolment) fn set_servers(&self, servers: &[String]) -> Result<Profile, Failure> {
+        self.held().profile.credentials.record.servers = servers.to_vec();
+        self.store_renewed("the profile keeps its addresses")
+    }
+
+    /// Renews and stores the profile. `if_unreached` ends the error if no server answers.
+    fn store_renewed(&self, if_unreached: &str) -> Result<Profile, Failure> {
         let before = self.held().clone();
         before.own_file().ok_or_else(|| before.source.fault("only the owner of a profile's file can renew it"))?;
         let deadline = self.deadline();
         self.renew(time_until(deadline)).map_err(|error| {
             self.revocation().unwrap_or_else(|| match explained(&error, before.remedy()) {
-                Failure::Lost(text) => Failure::Lost(format!("{text}; the addresses are from {}", self.origin())),
+                Failure::Lost(text) => Failure::Lost(format!("{text}; {if_unreached}")),
                 failure => Failure::Lost(failure.to_string()),
             })
         })?;

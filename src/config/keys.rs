@@ -251,7 +251,7 @@ table! {
             ("acl.initial_token_file", Path, NONE, Restart, Server, "InitialTokenFile");
         /// The longest lifetime of a new token that expires.
         pub max_token_ttl: Duration = ("acl.max_token_ttl", Span(secs(60), secs(87_600 * 3600)),
-            Value("\"24h\""), Restart, Server, "MaxTokenTTL");
+            Value("\"87600h\""), Restart, Server, "MaxTokenTTL");
         /// How long an agent may be silent before its instances become unhealthy.
         pub heartbeat_unlist_after: Duration =
             ("heartbeat.unlist_after", Span(secs(2), DAY), Value("\"4s\""), RestartOfTable, Server, "UnlistAfter");

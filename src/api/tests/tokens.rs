@@ -136,8 +136,8 @@ fn a_token_that_is_made_is_checked() {
         (client(&[("ExpirationTTL", ttl(59))]), one(soon)),
         (client(&[("ExpirationTime", in_seconds(59))]), one(soon)),
         (
-            client(&[("ExpirationTTL", ttl(86_401))]),
-            one("expiration time cannot be more than 24h0m0s in the future (was 24h0m1s)"),
+            client(&[("ExpirationTTL", ttl(87_600 * 3_600 + 1))]),
+            one("expiration time cannot be more than 87600h0m0s in the future (was 87600h0m1s)"),
         ),
         (
             client(&[("ExpirationTTL", ttl(-5))]),
@@ -166,7 +166,7 @@ fn a_token_that_is_made_is_checked() {
     }
     for fields in [
         client(&[("ExpirationTTL", ttl(60))]),
-        client(&[("ExpirationTTL", ttl(86_400))]),
+        client(&[("ExpirationTTL", ttl(30 * 86_400))]),
         client(&[("ExpirationTime", go_zero_time().to_bytes())]),
         client(&[("Name", text(&"n".repeat(256)))]),
         client(&[("AccessorID", text(NOBODY)), ("SecretID", text(NOBODY))]),

@@ -135,7 +135,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         memory_bytes: 0,
         tls: TlsConfig::default(),
         acl_enabled: false,
-        max_token_ttl: secs(24 * 3600),
+        max_token_ttl: secs(87_600 * 3600),
         heartbeat_min_ttl: secs(10),
         heartbeat_grace: secs(10),
         heartbeat_max_per_second: 50.0,

@@ -145,7 +145,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Make a new one (holdfast tls cert), put it in place, and systemctl reload holdfastd."
+          description: "In a cluster from holdfast init, the log says why it is not renewed. With your own CA, replace it and reload."
 
       - alert: HoldfastCertificateExpiresSoon
         expr: >-

@@ -318,7 +318,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf1, file: /a.pem }
             exp_annotations:
               summary: "/a.pem on hf1 ends in 3h 40m 0s"
-              description: "Make a new one (holdfast tls cert), put it in place, and systemctl reload holdfastd."
+              description: "In a cluster from holdfast init, the log says why it is not renewed. With your own CA, replace it and reload."
       - { eval_time: 20m, alertname: HoldfastCertificateExpiresSoon, exp_alerts: [] }
 
   - name: a certificate of 24 hours has one hour left
@@ -355,7 +355,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf1, file: /a.pem }
             exp_annotations:
               summary: "/a.pem on hf1 ends in 12d 23h 40m 0s"
-              description: "Make a new one (holdfast tls cert), put it in place, and systemctl reload holdfastd."
+              description: "In a cluster from holdfast init, the log says why it is not renewed. With your own CA, replace it and reload."
       - { eval_time: 20m, alertname: HoldfastCertificateExpiresSoon, exp_alerts: [] }
 
   - name: a certificate of a year has one day left

@@ -118,6 +118,8 @@ wire_structs! {
         lists_token: bool = "ListsToken",
         /// Whether the cluster has made that token, even if it has forgotten it or has been rebuilt since.
         has_made_token: bool = "MadeToken",
+        /// Whether that token makes its machines ephemeral.
+        is_token_ephemeral: bool = "EphemeralToken",
         /// For a server during a handover, the CAs whose certificate it keeps instead of taking this one.
         kept_authorities: String = "KeptAuthorities",
         /// The time until which it keeps that certificate, unless the generation changes.

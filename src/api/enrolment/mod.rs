@@ -298,6 +298,7 @@ pub(super) fn renew(request: &Call<'_, EnrolmentRenew>, state: &State, ctx: &Ctx
         member_ids: members.map(|server| server.id.clone()).collect(),
         lists_token,
         has_made_token: lists_token || (asks && is_remembered()),
+        is_token_ephemeral: state.join_terms(&args.join_token).is_some_and(|terms| terms.is_ephemeral),
         ..issued
     };
     Ok(body_with(&issued, effects.into_iter().collect()))

@@ -340,3 +340,16 @@ fn a_grant_to_a_token_without_permissions_reaches_its_machines() {
         assert_reads(machine);
     }
 }
+
+#[test]
+fn join_warns_only_of_a_token_that_is_ephemeral() {
+    let (fleet, _hf1, lasting) = with_secret();
+    let ephemeral = fleet.token(&["--agent", "--ephemeral", "--read", "app/"]);
+    for (name, token) in [("web", &lasting), ("short", &ephemeral)] {
+        let machine = Machine::new(name);
+        join(&machine, &[&fleet.agent_token]);
+        let (_, said) = join(&machine, &[token]);
+        assert_eq!(said.contains("ephemeral"), name == "short", "{said}");
+        assert_reads(&machine);
+    }
+}

@@ -28,7 +28,7 @@ impl Join<'_> {
     ///
     /// # Errors
     /// No leader answers, or the machine is not part of the token's cluster and cannot become so without `--reset`.
-    pub(super) fn compare(&self, stored: &Credentials) -> Result<Option<Credentials>, Failure> {
+    pub(super) fn compare(&mut self, stored: &Credentials) -> Result<Option<Credentials>, Failure> {
         let (machine, has_token) = (&self.machine, self.token.is_some());
         if !machine.is_server
             && machine.as_user(|| identity::of_this_machine(&machine.data_dir))?.0 != stored.record.node_id
@@ -71,6 +71,7 @@ impl Join<'_> {
             self.check_membership(&held, &issued)?;
         }
         held.record.servers = machine.servers_after_move(&held.record.servers, &self.plan, &[]);
+        self.is_token_ephemeral = issued.is_token_ephemeral;
         Ok(Some(held))
     }
 

@@ -38,8 +38,6 @@ use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum, resolver};
 
 /// Longest pause between two attempts. The machines behind one address share two calls a second.
 const RETRY_MAX: Duration = Duration::from_secs(3);
-/// The notice for a machine that has been repaired with a join token.
-const FOLLOWS_TOKEN: &str = "an ephemeral join token can make this machine ephemeral; see \"holdfast enrolment list\"";
 
 /// One run of the command.
 struct Join<'a> {
@@ -49,6 +47,8 @@ struct Join<'a> {
     plan: Plan,
     /// The time limit of a request to the cluster's servers.
     timeout: Duration,
+    /// Whether the cluster has called the token ephemeral. Only an enrolled machine asks.
+    is_token_ephemeral: bool,
 }
 
 /// Runs `join`.
@@ -91,7 +91,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
 
     let has_new_tokens = inherited.as_ref().map_or(Ok(false), |it| it.prepare(&machine))?;
 
-    let mut join = Join { args, token, machine, plan, timeout: context.settings.timeout };
+    let mut join = Join { args, token, machine, plan, timeout: context.settings.timeout, is_token_ephemeral: false };
     join.remove_copied_profile()?;
     let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
     let is_repair = current.is_some();
@@ -243,6 +243,13 @@ impl Join<'_> {
         stop().map(|()| has_changed)
     }
 
+    /// Warns a machine that has just been repaired with a join token, if that token is ephemeral.
+    fn warn_if_ephemeral(&self) {
+        if self.is_token_ephemeral {
+            log_line("the join token is ephemeral, and can make this machine so; see \"holdfast enrolment list\"");
+        }
+    }
+
     /// Gives an agent a new ACL token if its own is of no use. Returns whether it has done so.
     fn repair_acl_token(&self, held: &Credentials) -> Result<bool, Failure> {
         let (machine, old) = (&self.machine, self.machine.acl_token()?);
@@ -260,7 +267,7 @@ impl Join<'_> {
         machine.as_user(|| registrations::replace_token(&machine.data_dir, &old, (&new, &accessor)))?;
         machine.install(held, Some(&new))?;
         log_line(&format!("{fault}, so it has a new one with the permissions of the join token"));
-        log_line(FOLLOWS_TOKEN);
+        self.warn_if_ephemeral();
         Ok(true)
     }
 }

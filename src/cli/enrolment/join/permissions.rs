@@ -75,7 +75,7 @@ impl Join<'_> {
                 dir.bind(&Binding { join_token: token.id(), ..binding })?;
                 dir.store(&profile)?;
                 if is_repair {
-                    log_line(super::FOLLOWS_TOKEN);
+                    self.warn_if_ephemeral();
                 }
             }
             None => {

@@ -369,6 +369,7 @@ methods! {
     EnrolmentList Heavy lists(cost::settings_bytes) => admin::list, Rule("operator:read") new, COMMON;
     EnrolmentRenew Heavy vital small(cost::never) enrols => enrolment::renew, Anyone new, ALWAYS;
     EnrolmentRevoke Light => admin::revoke, Management new, COMMON;
+    FailingNodeChecks Heavy lists(cost::settings_bytes) => node::failing::list, NodeRead new, COMMON;
     FencesForget Light => var::lock::fences_forget, Rule("operator:write") new, COMMON;
     ForceLeave Light => agent::force_leave, Rule("agent:write"), COMMON.records(AsIgnored);
     HoldfastHealth Light vital needs(Need::Health) at_relay(RelayRequest::Health) probe => operator::health::own,

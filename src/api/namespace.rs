@@ -2,6 +2,8 @@
 //!
 //! Source: Nomad `nomad/namespace_endpoint.go`, `nomad/structs/namespace.go`.
 
+use std::borrow::Cow;
+
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::watch::WatchKey;
@@ -10,6 +12,8 @@ use crate::wire::body::namespace::{Namespace, NamespaceListResponse, NamespaceSe
 use crate::wire::class::server::{HAS_VARIABLES, says_namespace_is_in_use};
 use crate::wire::entry::Command;
 use crate::wire::methods::{DeleteNamespaces, GetNamespace, GetNamespaces, ListNamespaces, UpsertNamespaces};
+use crate::wire::msgpack::Msg;
+use crate::wire::patch::has_field;
 
 use super::Ctx;
 use super::acl::policies::{description_error, is_name};
@@ -20,19 +24,30 @@ use super::memory::check_list;
 use super::outcome::{Finish, Outcome};
 use super::var::check::errors;
 
+/// The field by which a caller asks also for the names of the namespaces in which it may use only variables. Nomad lists
+/// none of those.
+pub(super) const WITH_VARIABLES: &str = "HoldfastWithVariables";
+
 /// Namespace.ListNamespaces: those that the caller may see.
 pub(super) fn list(request: &Call<'_, ListNamespaces>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let filter = page::filter(&args.query, ctx)?;
     let index = state.namespaces_index().max(access.changed_at(state));
+    let with_variables = has_field(request.body, WITH_VARIABLES);
     blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
-        let rows = state.namespaces_in(&page::span(&args.query)).map(|namespace| &**namespace);
-        let is_visible = |name: &str| access.acl.sees_namespace(name);
-        let (namespaces, next) = page::by_key(&args.query, filter.as_ref(), rows, |row| &row.name, is_visible)?;
-        meta.next_token = next;
-        check_list(namespaces.iter().map(|row| row.weight()), state, ctx)?;
-        Ok(request.reply(&NamespaceListResponse { namespaces: namespaces.into_iter().cloned().collect(), meta }))
+        let rows = state.namespaces_in(&page::span(&args.query)).filter_map(|namespace| {
+            if access.acl.sees_namespace(&namespace.name) {
+                return Some(Cow::Borrowed(&**namespace));
+            }
+            let is_named = with_variables && access.acl.allows_some_variable(&namespace.name);
+            is_named.then(|| Cow::Owned(Namespace { name: namespace.name.clone(), ..Namespace::default() }))
+        });
+        let (namespaces, next) = page::page(&args.query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
+        meta.next_token = next.map_or_else(String::new, |row| row.name.clone());
+        check_list(namespaces.iter().map(|row| Namespace::weight(row)), state, ctx)?;
+        let namespaces = namespaces.into_iter().map(Cow::into_owned).collect();
+        Ok(request.reply(&NamespaceListResponse { namespaces, meta }))
     })
 }
 

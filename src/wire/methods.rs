@@ -169,6 +169,7 @@ methods! {
     own EnrolmentList = read("Holdfast.EnrolmentList"): GenericRequest => EnrolmentListResponse;
     own EnrolmentRenew = read("Holdfast.EnrolmentRenew"): RenewRequest => IssuedCertificate;
     own EnrolmentRevoke = write("Holdfast.EnrolmentRevoke"): RevokeRequest => GenericResponse;
+    own FailingNodeChecks = read("Holdfast.FailingNodeChecks"): GenericRequest => FailingNodeChecksResponse;
     pub FencesForget = write("Holdfast.FencesForget"): FencesForgetRequest => GenericResponse;
     own ForceLeave = local("Holdfast.ForceLeave"): MemberRequest => Raw;
     pub HoldfastHealth = local("Holdfast.Health"): GenericRequest => HealthResponse;

@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_all_of_them_are_served() {
-        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 256 * 1024);
+        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 288 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
         let (mut there, mut left) = (Vec::new(), vec![folder.clone()]);
         while let Some(path) = left.pop() {

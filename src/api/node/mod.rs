@@ -2,6 +2,7 @@
 
 pub(super) mod admin;
 pub(super) mod client;
+pub(super) mod failing;
 pub(super) mod heartbeat;
 pub(super) mod holder;
 pub(crate) mod leave;

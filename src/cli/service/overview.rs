@@ -86,9 +86,10 @@ fn enumerate(counts: &[(u64, &str)]) -> String {
 
 /// Returns a text such as `shop: 1 of 3 instances failing`.
 fn degradation(one: &ServiceSummary) -> String {
-    let (count, what) = match one.states {
-        StateCounts { failing: 0, node_down: 0, warning, .. } => (warning, "with a warning"),
-        StateCounts { failing, node_down, .. } => (failing.saturating_add(node_down), "failing"),
+    let (count, what) = match one.lost() {
+        0 => (one.states.warning, "with a warning"),
+        lost if one.states.failing == 0 => (lost, "on nodes that are down"),
+        lost => (lost, "failing"),
     };
     let total = one.listed.saturating_add(one.unlisted);
     let place = if one.namespace == "default" { String::new() } else { format!(" in {}", one.namespace) };

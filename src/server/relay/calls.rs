@@ -66,7 +66,8 @@ pub(in crate::server) fn server_to_leave(body: &[u8], servers: &Servers) -> Resu
 pub(in crate::server) fn info(settings: &Settings, forwarding: &Forwarding) -> RelayInfo {
     let scheme = if settings.http_security.tls.is_some() { "https" } else { "http" };
     let ui = if settings.ui { format!("{scheme}://{}/ui/", settings.advertise_http) } else { String::new() };
-    RelayInfo { ui, fronts_nomad: forwarding.fronts_nomad() }
+    let is_agent = settings.relay.as_ref().is_some_and(|relay| relay.node.is_some());
+    RelayInfo { ui, fronts_nomad: forwarding.fronts_nomad(), is_agent }
 }
 
 /// Returns the relay's configuration and statistics. `has_acls` is true if its servers require tokens.

@@ -271,6 +271,11 @@ impl Acl {
         is_uniform.then(|| self.allows_variable(namespace, prefix, capability))
     }
 
+    /// Whether a rule grants any capability on some variable of the namespace.
+    pub(crate) fn allows_some_variable(&self, namespace: &str) -> bool {
+        self.management || self.rules_allow_some(Blocks::Variables, namespace, !DENY)
+    }
+
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
     pub(crate) fn has_variable_rules(&self, namespace: &str) -> bool {

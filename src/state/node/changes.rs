@@ -29,6 +29,11 @@ impl State {
         BTreeSet::from_iter(self.troubled_sets().into_iter().flatten()).into_iter().filter_map(|id| self.node(id))
     }
 
+    /// Returns the index after which no node has become troubled or ceased to be so, and no failing check has changed.
+    pub(crate) fn trouble_index(&self) -> Index {
+        self.services.troubled_index
+    }
+
     /// Notes what a command has done to machines. `troubles` is [`State::node_troubles`] before it.
     pub(in crate::state) fn note_machines(&mut self, at: Index, command: &Command, troubles: usize, to: &mut Applied) {
         if self.node_troubles() != troubles {

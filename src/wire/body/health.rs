@@ -36,6 +36,10 @@ wire_structs! {
         ui: String = "UI",
         /// Whether the servers behind the relay are Nomad's.
         fronts_nomad: bool = "FrontsNomad",
+        + {
+            /// Whether the relay is the agent of a node.
+            is_agent: bool = "Agent",
+        }
     }
     /// Reply of Holdfast.ServerConditions.
     pub struct ServerConditionsResponse {

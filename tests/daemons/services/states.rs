@@ -101,8 +101,11 @@ fn status_names_the_services_that_are_down_and_a_warning_or_a_maintenance_is_no_
         (&json!("two"), &json!("stopped"), &Value::Null)
     );
     assert_eq!(get("silent-nodes?prefix=x"), json!([]));
+    assert_eq!(get("failing-node-checks"), json!([]));
     put(&consul, "maintenance?enable=true", Value::Null, 200);
     await_instances(&server, "web", &["one web maintenance"]);
+    let failing = get("failing-node-checks");
+    assert_eq!([&failing[0]["Name"], &failing[0]["Status"]], ["one", "maintenance"]);
     let all = run(&server, "status --json").json();
     let counts = json!({ "healthy": 0, "warning": 0, "failing": 0, "node_down": 1, "maintenance": 3, "draining": 0 });
     assert_eq!((&all["nodes_down"], &all["services"]["instances"]), (&json!(1), &counts));

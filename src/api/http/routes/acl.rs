@@ -19,6 +19,7 @@ use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::refusal;
 use crate::api::http::shapes;
+use crate::api::namespace::WITH_VARIABLES;
 
 pub(super) fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     let mut arguments = AclBootstrapRequest::default();
@@ -141,6 +142,14 @@ pub(super) fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
         ask.body(methods::AclCreateClientIntroductionToken, shapes::INTRODUCTION)?;
     arguments.write = ask.write();
     ask.call(methods::AclCreateClientIntroductionToken, &arguments, Rendering::Only(&["JWT"]))
+}
+
+/// GET `/v1/namespaces`.
+pub(super) fn namespaces(ask: &RouteRequest<'_>) -> PlanResult {
+    let options = ask.read_options()?;
+    ask.sparse_call(methods::ListNamespaces, Rendering::List("Namespaces"), |map| {
+        options.add_to(map.flag(WITH_VARIABLES, ask.query.flag("with-variables")))
+    })
 }
 
 pub(super) fn put_namespace(ask: &RouteRequest<'_>) -> PlanResult {

@@ -98,7 +98,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
     PUT POST "/v1/acl/identity/client-introduction-token" [WRITE] => acl::introduction;
     PUT POST "/v1/namespace" [WRITE] => acl::put_namespace;
     GET PUT POST DELETE "/v1/namespace/*" [READ WRITE], missing("Missing Namespace Name") => acl::namespace;
-    GET "/v1/namespaces" [READ] => |ask| ask.get(methods::ListNamespaces, Rendering::List("Namespaces"));
+    GET "/v1/namespaces" [READ "with-variables"] => acl::namespaces;
 
     GET "/v1/operator/raft/configuration" [READ]
         => |ask| ask.get(methods::OperatorRaftGetConfiguration, WHOLE), else |_| Err(empty_reply(405).into());
@@ -141,6 +141,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
     GET DELETE "/v1/holdfast/lock/*" [READ WRITE], missing(NO_PATH) => vars::lock;
     GET "/v1/holdfast/heartbeat/:" [READ] => nodes::last_heartbeat;
     GET "/v1/holdfast/node-checks/:" [READ] => nodes::checks;
+    GET "/v1/holdfast/failing-node-checks" [READ] => |ask| ask.get(methods::FailingNodeChecks, Rendering::List("Nodes"));
     GET "/v1/holdfast/silent-nodes" [READ] => |ask| ask.get(methods::SilentNodes, Rendering::List("Silent"));
     PUT POST "/v1/holdfast/txn" [WRITE "check-namespace"] => vars::txn;
     PUT POST DELETE "/v1/holdfast/policy/:" [WRITE "cas"] => check_and_set::policy;

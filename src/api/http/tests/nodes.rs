@@ -19,6 +19,7 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /v1/node/abc?index=5", "", "Node.GetNode", r#"{"NodeID":"abc","MinQueryIndex":5,"SecretID":""}"#),
     ("GET /v1/holdfast/node-checks/abc", "", "Holdfast.NodeChecks", r#"{"NodeID":"abc"}"#),
     ("GET /v1/holdfast/heartbeat/abc", "", "Holdfast.NodeHeard", r#"{"NodeID":"abc"}"#),
+    ("GET /v1/holdfast/failing-node-checks?prefix=a1", "", "Holdfast.FailingNodeChecks", r#"{"Prefix":"a1"}"#),
     ("GET /v1/holdfast/silent-nodes?prefix=a1", "", "Holdfast.SilentNodes", r#"{"Prefix":"a1"}"#),
     ("GET /v1/node/abc/allocations", "", "Node.GetAllocs", r#"{"NodeID":"abc"}"#),
     (

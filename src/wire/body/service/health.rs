@@ -1,4 +1,4 @@
-//! Holdfast.ServiceHealth.
+//! Holdfast.ServiceHealth and Holdfast.FailingNodeChecks.
 
 use crate::wire::body::query::QueryMeta;
 use crate::wire_structs;
@@ -20,9 +20,10 @@ wire_structs! {
         paused: u64 = "Paused",
         /// Number of the instances on silent nodes that lookups still return. They count as `node_down`.
         unconfirmed: u64 = "Unconfirmed",
-        /// The first services without a listed instance, without tags. The unavailable ones come first.
+        /// The worst services without a listed instance, without tags. The unavailable ones come first.
         without_healthy: Vec<ServiceSummary> = "WithoutHealthy",
-        /// The first of the other services that have a failing instance or a warning. Those with a failure come first.
+        /// The worst of the other services that have a failing instance or a warning, or most of their instances on
+        /// nodes that are down. The greater the share that fails, the earlier a service comes.
         degraded: Vec<ServiceSummary> = "Degraded",
         /// Whether the caller may not read one of the requested namespaces.
         is_partial: bool = "Partial",
@@ -33,12 +34,45 @@ wire_structs! {
         health: ServiceHealth = "Health",
         ..meta: QueryMeta,
     }
+    /// A ready node, and the worst of its own checks.
+    pub struct FailingNodeCheck {
+        id: String = "ID",
+        name: String = "Name",
+        /// Name of the check.
+        check: String = "Check",
+        /// `critical`, `warning` or `maintenance`.
+        status: String = "Status",
+    }
+    /// Reply of Holdfast.FailingNodeChecks, whose arguments are the query options.
+    pub struct FailingNodeChecksResponse {
+        /// The nodes, in the order of their IDs.
+        nodes: Vec<FailingNodeCheck> = "Nodes",
+        ..meta: QueryMeta,
+    }
 }
 
 impl StateCounts {
     /// Whether an instance is out of use although nobody has ordered that.
     pub(crate) fn has_failure(&self) -> bool {
         self.failing > 0 || self.node_down > 0
+    }
+}
+
+impl ServiceSummary {
+    fn instances(&self) -> u64 {
+        self.listed.saturating_add(self.unlisted)
+    }
+
+    /// Returns the number of instances whose failure is a problem of the service. Those on nodes that are down are the
+    /// problem of their machine, unless the service has lost most of its instances.
+    pub(crate) fn lost(&self) -> u64 {
+        let all = self.states.failing.saturating_add(self.states.node_down);
+        if all > self.instances() / 2 { all } else { self.states.failing }
+    }
+
+    /// Returns a number of instances in millionths of all.
+    fn share(&self, count: u64) -> u64 {
+        count.saturating_mul(1_000_000) / self.instances().max(1)
     }
 }
 
@@ -61,16 +95,20 @@ impl ServiceHealth {
         }
         if listed == 0 {
             *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
-            name(&mut self.without_healthy, service, StateCounts::has_failure);
-        } else if states.has_failure() || warning > 0 {
-            name(&mut self.degraded, service, StateCounts::has_failure);
+            // The services of a dead machine must not push out one that fails by itself.
+            name(&mut self.without_healthy, service, |it| {
+                (it.share(it.states.failing), it.states.has_failure(), it.unlisted)
+            });
+        } else if service.lost() > 0 || warning > 0 {
+            name(&mut self.degraded, service, |it| (it.share(it.lost()), it.lost(), it.share(it.states.warning)));
         }
     }
 }
 
-/// Adds a service to a list if there is room. The urgent ones come first.
-fn name(list: &mut Vec<ServiceSummary>, service: &ServiceSummary, is_urgent: fn(&StateCounts) -> bool) {
-    let place = if is_urgent(&service.states) { list.partition_point(|it| is_urgent(&it.states)) } else { list.len() };
+/// Adds a service to a list if there is room. The highest rank comes first.
+fn name<R: Ord>(list: &mut Vec<ServiceSummary>, service: &ServiceSummary, rank: fn(&ServiceSummary) -> R) {
+    let own = rank(service);
+    let place = list.partition_point(|it| rank(it) >= own);
     if place < NAMED_SERVICES_MAX {
         list.insert(place, service.clone());
         list.truncate(NAMED_SERVICES_MAX);
@@ -107,5 +145,27 @@ mod tests {
         }
         let names: Vec<&str> = health.degraded.iter().map(|it| &*it.service_name).collect();
         assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["98", "1", "3"][..]));
+    }
+
+    #[test]
+    fn services_are_ranked_by_the_share_that_fails_and_a_dead_machine_pushes_none_out() {
+        let mut health = ServiceHealth::default();
+        let mut add = |name: &str, listed, failing, node_down| {
+            let states = StateCounts { failing, node_down, ..StateCounts::default() };
+            let (service_name, unlisted) = (name.to_owned(), failing + node_down);
+            health.add(&ServiceSummary { service_name, listed, unlisted, states, ..ServiceSummary::default() });
+        };
+        for _ in 0..22 {
+            add("spread", 1, 0, 1);
+            add("single", 0, 0, 1);
+        }
+        add("few", 98, 2, 0);
+        add("half", 1, 1, 0);
+        add("stranded", 1, 0, 3);
+        add("worst", 1, 9, 0);
+        add("broken", 0, 1, 0);
+        let names: Vec<&str> = health.degraded.iter().map(|it| &*it.service_name).collect();
+        assert_eq!(names, ["worst", "stranded", "half", "few"]);
+        assert_eq!(health.without_healthy[0].service_name, "broken");
     }
 }

@@ -42,6 +42,9 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     from_consul::inherit_volume(&loaded.config)?;
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
     files.take_over(&loaded.config, &identity.id).map_err(wrong)?;
+    if predecessor.is_none() {
+        crate::edge::node::reserve_space(&node.state_dir, &identity.id);
+    }
     loaded.settle_tokens().map_err(wrong)?;
     let (Some(files), Ok(Some(relay))) = (&loaded.node, &mut loaded.relay) else { return Ok(None) };
     let services = node.services.len() + node.consul.services.len();

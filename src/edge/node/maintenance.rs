@@ -4,7 +4,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::{read_stored, write_json};
+use super::spare::{self, write_json};
+use super::state_dir::read_stored;
 use crate::base::service::Maintenance;
 
 const FILE: &str = "maintenance.json";
@@ -39,6 +40,15 @@ impl Stored {
 /// Replaces the file and syncs it.
 pub(super) fn save(state_dir: &Path, node_id: String, services: Vec<Maintenance>) -> Result<(), String> {
     write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services })
+}
+
+/// Reserves the file's space. A missing file is created, since the first maintenance may begin on a full disk.
+pub(super) fn reserve(state_dir: &Path, node_id: &str) {
+    let path = state_dir.join(FILE);
+    if matches!(path.try_exists(), Ok(false)) {
+        let _ = save(state_dir, node_id.to_owned(), Vec::new());
+    }
+    spare::reserve(&path);
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod secrets;
 pub(crate) mod servers_file;
 pub(crate) mod services_dir;
 mod shell;
+mod spare;
 pub(crate) mod state_dir;
 mod stats;
 
@@ -267,6 +268,12 @@ impl NodeWorkers {
     pub(in crate::edge) fn remember_servers(&mut self, state_dir: &Path, known: &KnownServers) {
         self.servers_file.store(&servers_file::FILE, state_dir, servers_file::to_text(known).into_bytes());
     }
+}
+
+/// Reserves the space in which removals and maintenances are saved on a full disk. No other relay may use `state_dir`.
+pub(in crate::edge) fn reserve_space(state_dir: &Path, node_id: &str) {
+    maintenance::reserve(state_dir, node_id);
+    registrations::reserve(state_dir);
 }
 
 /// Returns the lowest address of a host name, so that their order does not matter. IPv4 comes first.

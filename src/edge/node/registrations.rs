@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::state_dir::{read_stored, unwritable, write_json};
+use super::spare::{self, write_json};
+use super::state_dir::{read_stored, unwritable};
 use crate::agent::changes::Amendment;
 use crate::agent::io::{FileMemory, Permissions};
 use crate::edge::sys::clock;
@@ -107,6 +108,11 @@ pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool)
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
     let services: Vec<_> = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
     write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services, files: all.0.files })
+}
+
+/// Reserves the file's space, if it exists.
+pub(super) fn reserve(state_dir: &Path) {
+    spare::reserve(&state_dir.join(FILE));
 }
 
 /// The inode and the length of the file after this process's last write.

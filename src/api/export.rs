@@ -111,6 +111,11 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
         return refuse(&failure);
     }
     let QueryOptions { region, namespace, prefix, auth_token, .. } = query;
+    // The pages are filtered by the permissions at the start, so any change of those ends the export.
+    let token = auth_token.clone();
+    let changed_at =
+        move |state: &State, ctx: &Ctx| consul_access(&token, state, ctx).ok().map(|caller| caller.changed_at(state));
+    let at_start = changed_at(state, ctx);
     let mut export = Export {
         of_keys: Row::of(request.method).of_consul,
         query: Some(QueryOptions { region, namespace, prefix, auth_token, ..QueryOptions::default() }),
@@ -121,7 +126,10 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     let first = export.next().unwrap_or_default().into();
     match export.query {
         None => StreamOutcome::Send(vec![first]),
-        Some(_) => StreamOutcome::Download(first, ArchiveStream::of(export)),
+        Some(_) => StreamOutcome::Download(
+            first,
+            ArchiveStream::of(export, move |state, ctx| changed_at(state, ctx) == at_start),
+        ),
     }
 }
 

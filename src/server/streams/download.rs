@@ -57,7 +57,7 @@ pub(super) struct Download {
     left_bytes: usize,
     is_exempt: bool,
     /// The part of the archive that has not been compressed.
-    rest: Option<ArchiveStream>,
+    pub(super) rest: Option<ArchiveStream>,
     is_compressing: bool,
 }
 

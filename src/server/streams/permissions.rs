@@ -17,7 +17,8 @@ use super::{ServedStream, ServedStreams, StreamKind};
 fn may_go_on(served: &ServedStream, state: &State, ctx: &Ctx, caller: &Arc<Caller>) -> bool {
     let Some(body) = &served.granted else { return true };
     let request = Request { method: served.method.name, body, base: 0, caller, last_run: true };
-    (served.method.may_go_on)(&request, state, ctx)
+    let rest = served.download.as_ref().and_then(|download| download.rest.as_ref());
+    (served.method.may_go_on)(&request, state, ctx) && rest.is_none_or(|rest| rest.is_permitted(state, ctx))
 }
 
 impl ServedStreams {

@@ -15,6 +15,7 @@ use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::node_call::{NodeListRequest, NodeListResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::entry::Command;
+use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::{Msg, Raw};
 
 const SECRET: &str = "5ec0de00-0000-4000-8000-000000000001";
@@ -89,6 +90,27 @@ fn export_of_keys_goes_on_with_any_valid_token() {
         (method.may_go_on)(&request, &rig.current_state.load(), &rig.server.ctx)
     };
     assert_eq!([SECRET, "", "anonymous", "unknown"].map(goes_on), [true, true, true, false]);
+}
+
+#[test]
+fn export_ends_when_its_policy_changes() {
+    for (policy, ends) in [("p", true), ("unrelated", false)] {
+        let mut rig = rig();
+        allow(&mut rig, r#"namespace "default" { variables { path "*" { capabilities = ["list", "read"] } } }"#);
+        let op = |nth: u32| VarOp {
+            kind: VarOpKind::Set,
+            namespace: "default".into(),
+            path: nth.to_string().into(),
+            ..VarOp::default()
+        };
+        rig.apply_and_notify(Command::VarApply(VarApply { ops: (0..300).map(op).collect() }));
+        rig.held_jobs = Some(Vec::new());
+        rig.stream("Holdfast.VariablesExport", &GenericRequest { query: query() });
+        rig.run_jobs();
+        let policy = AclPolicy { name: policy.to_owned(), ..AclPolicy::default() };
+        rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
+        assert_eq!(rig.server.streams.large_saves(), usize::from(!ends));
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::base::time::WallTime;
 
 /// The start of 2020, in nanoseconds since the Unix epoch.
 const EPOCH: i64 = 1_577_836_800_000_000_000;
-/// Highest index that a clock can lead to.
+/// Highest index that a clock can lead to. Indexes and fences thus stay below 2^53, so JavaScript reads them exactly.
 const MAX_CLOCK_INDEX: u64 = 1 << 52;
 /// Distance above the snapshot's index if the clock is of no use.
 const BLIND_GAP: u64 = 1 << 32;

@@ -7,7 +7,8 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::base::time::{Clock, Instant, WallTime};
 
 /// The system clocks. Monotonic time counts from the creation of this value. It includes system suspend, during which
-/// the other servers go on and a leader's lease runs out.
+/// the other servers go on and a leader's lease runs out. A hypervisor may pause a machine without advancing this clock,
+/// so only consistent reads, which do not rely on the lease, are safe there.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     began: Duration,

@@ -87,7 +87,7 @@ wire_structs! {
         last_contact_threshold: i64 = "LastContactThreshold",
         /// Entries that a healthy server may be behind.
         max_trailing_logs: u64 = "MaxTrailingLogs",
-        /// Number of servers below which none is removed.
+        /// Number of servers below which Nomad removes none. holdfast only stores it.
         min_quorum: u64 = "MinQuorum",
         /// Stored and returned, but not interpreted.
         enable_redundancy_zones: bool = "EnableRedundancyZones",

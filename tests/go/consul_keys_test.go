@@ -36,13 +36,17 @@ func TestConsulPutReplacesValueAndFlags(t *testing.T) {
 
 func TestConsulKeysAreTakenAsWritten(t *testing.T) {
 	c := startConsul(t, "")
-	keys := []string{"a", "a/", "a//b", "a/../b", "env:prod/x.tfstate", "50%25 +?#&=", "schlüssel", strings.Repeat("k", 4096)}
+	keys := []string{"a", "a/", "env:prod/x.tfstate", "50%25 +?#&=", "schlüssel", strings.Repeat("k", 4096)}
 	for _, key := range keys {
 		c.put(key, key)
 	}
 	for _, key := range keys {
 		pair := c.get(key)
 		c.equal("key and value", []string{pair.Key, string(pair.Value)}, []string{key, key})
+	}
+	for _, key := range []string{"a//b", "a/c/../b"} {
+		c.put(key, key)
+		c.equal("the value after a redirect", string(c.get("a/b").Value), key)
 	}
 	for key, text := range map[string]string{"": "Missing key", strings.Repeat("k", 4097): "4096", "a\nb": "control"} {
 		_, err := c.KV().Put(consulPair(key, "v"), nil)

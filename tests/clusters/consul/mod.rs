@@ -1,4 +1,5 @@
-//! Consul's keys and sessions.
+//! Consul's keys, sessions and routes for operators.
 
 mod keys;
+mod leadership;
 mod session_checks;

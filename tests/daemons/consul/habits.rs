@@ -110,7 +110,12 @@ fn base64_may_have_line_breaks() {
 #[test]
 fn an_unclean_path_or_the_wrong_port_is_not_a_missing_key() {
     let (daemon, consul) = start("");
-    assert!(consul.put("app/a%3F", "clean") && consul.put("b/c", "clean") && consul.put("b//c", "as written"));
+    assert!(consul.put("app/a%3F", "clean") && consul.put("b/c", "clean"));
+    let moved = consul.request("PUT", "kv/b//c?flags=1", "lost");
+    assert_eq!((moved.status, moved.header("location")), (307, Some("/v1/kv/b/c?flags=1")));
+    assert!(consul.done("DELETE", "kv//?recurse", "") && consul.get("kv/b/c?raw").text() == "clean");
+    assert_eq!(consul.request("PUT", "txn", r#"[{"KV":{"Verb":"set","Key":"b//c"}}]"#).status, 200);
+    assert!(consul.put("b//c", "as written"), "a stored key is not redirected");
     for (path, to) in [
         ("kv/app//a%3F?raw", "/v1/kv/app/a%3F?raw"),
         ("kv//app/./?recurse", "/v1/kv/app/?recurse"),

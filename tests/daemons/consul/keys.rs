@@ -22,7 +22,7 @@ fn keys_are_written_read_listed_and_deleted() {
     let missing = consul.get("kv/a");
     assert!(missing.status == 404 && missing.body.is_empty() && index_of(&missing) >= 1);
     assert_eq!(consul.get("kv/?keys").json(), json!([]));
-    for key in ["a", "a/", "a/b/c", "a/b/d", "a//../e.f:g", "ab", "sp%20ace%2541+"] {
+    for key in ["a", "a/", "a/b/c", "a/b/d", "a/.e.f:g", "ab", "sp%20ace%2541+"] {
         assert!(consul.put(&format!("{key}?flags={}", u64::MAX), "hi"));
     }
     let read = consul.get("kv/a?consistent");
@@ -34,7 +34,7 @@ fn keys_are_written_read_listed_and_deleted() {
     let raw = consul.get("kv/a?raw&stale=");
     assert_eq!((raw.text().as_str(), raw.header("x-content-type-options")), ("hi", Some("nosniff")));
     assert_eq!(consul.get("kv/?keys&separator=/").json(), json!(["a", "a/", "ab", "sp ace%41+"]));
-    assert_eq!(consul.get("kv/a/?keys&separator=%2F").json(), json!(["a/", "a//", "a/b/"]));
+    assert_eq!(consul.get("kv/a/?keys&separator=%2F").json(), json!(["a/", "a/.e.f:g", "a/b/"]));
     assert_eq!(consul.get("kv/a?recurse=1").json().as_array().unwrap().len(), 6);
     assert_eq!((consul.get("kv/z?recurse").status, consul.get("kv/z?keys").status), (404, 404));
 

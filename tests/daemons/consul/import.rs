@@ -400,7 +400,7 @@ fn tokens_keep_their_secrets_and_permissions() {
         token(3, json!({ "Policies": link(3) })),
         token(4, json!({ "ExpirationTime": "2020-01-02T00:00:00Z" })),
         token(5, json!({ "Policies": [{ "ID": MANAGEMENT }], "SecretID": own })),
-        token(6, json!({ "Description": "x".repeat(5_000) })),
+        token(6, json!({ "Description": "x".repeat(70_000) })),
         token(7, json!({ "AccessorID": ANONYMOUS, "SecretID": "anonymous", "Policies": link(1) })),
     ];
     tokens.extend((10..310).map(|nth| token(nth, json!({ "Policies": link(1) }))));
@@ -413,7 +413,7 @@ fn tokens_keep_their_secrets_and_permissions() {
     describe(true);
     let text = import(&[]).ok();
     for part in
-        ["stay management", "default_policy = \"allow\"", "policy \"app\": mesh", "policy \"far\"", "4096 bytes"]
+        ["stay management", "default_policy = \"allow\"", "policy \"app\": mesh", "policy \"far\"", "65536 bytes"]
     {
         assert!(text.contains(part), "{part}: {text}");
     }
@@ -472,7 +472,7 @@ fn no_token_is_allowed_more_than_in_consul_in_silence() {
 
     // The run stops at a role, after the name of the policy has gone to another one.
     set_policies(&mock, &[management.clone(), denies(2)]);
-    set_tokens(&mock, &[manager(0, ""), restricted(2), manager(2, &"x".repeat(5_000))]);
+    set_tokens(&mock, &[manager(0, ""), restricted(2), manager(2, &"x".repeat(70_000))]);
     mock.set("acl/roles", json!([{ "ID": uuid('b', 4), "Name": "not valid" }]));
     assert!(import(&[]).failed(1).contains("refuses the role") && !reads(1, "db/a"));
     mock.set("acl/roles", json!([]));

@@ -14,7 +14,7 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::msgpack::owned;
 
-use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
+use super::names::{DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
 
 const UNMAPPED: &str = "is not in ClaimMappings";
 const NO_MANAGEMENT: &str = "a login never gets global-management";
@@ -79,7 +79,7 @@ pub(crate) fn may_bind(rule: &ConsulBindingRule, kind: &str, name: &str) -> bool
 
 /// Checks a rule of the method that has this configuration.
 pub(crate) fn check(rule: &ConsulBindingRule, config: &JwtConfig) -> Result<(), String> {
-    check_length("Description", &rule.description, TEXT_BYTES_MAX)?;
+    check_length("Description", &rule.description, DESCRIPTION_BYTES_MAX)?;
     check_length("Selector", &rule.selector, TEXT_BYTES_MAX)?;
     check_length("BindName", &rule.bind_name, 4 * NAME_BYTES_MAX)?;
     check_length("BindVars", &rule.bind_variable, 4 * NAME_BYTES_MAX)?;

@@ -20,7 +20,7 @@ use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulAuthMethod, ConsulBi
 use crate::wire::entry::Command;
 
 use super::binding;
-use super::names::{TEXT_BYTES_MAX, check_length, is_object_name};
+use super::names::{DESCRIPTION_BYTES_MAX, TEXT_BYTES_MAX, check_length, is_object_name};
 
 /// Maximum numbers of auth methods and of binding rules.
 const METHODS_MAX: usize = 256;
@@ -34,7 +34,7 @@ fn complete_method(method: &mut ConsulAuthMethod, state: &State, ctx: &Ctx) -> R
         return Err("invalid Name. Only alphanumeric characters, '-' and '_' are allowed".to_owned());
     }
     check_length("DisplayName", &method.display_name, TEXT_BYTES_MAX)?;
-    check_length("Description", &method.description, TEXT_BYTES_MAX)?;
+    check_length("Description", &method.description, DESCRIPTION_BYTES_MAX)?;
     if method.max_token_ttl_nanos < 0 {
         return Err("MaxTokenTTL must not be negative".to_owned());
     }

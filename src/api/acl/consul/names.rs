@@ -2,8 +2,9 @@
 
 use crate::state::acl::consul::TEMPLATES;
 
-/// Maximum length of a name, and of a secret or a description, in bytes.
+/// Maximum length of a name, of a description, and of any other text, in bytes. A description holds a login's `Meta`.
 pub(super) const NAME_BYTES_MAX: usize = 256;
+pub(super) const DESCRIPTION_BYTES_MAX: usize = 64 * 1024;
 pub(super) const TEXT_BYTES_MAX: usize = 4096;
 
 fn is_name(name: &str, is_allowed: impl Fn(u8) -> bool) -> bool {

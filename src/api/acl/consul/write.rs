@@ -18,7 +18,7 @@ use crate::wire::entry::Command;
 use crate::wire::methods::ConsulAclWrite;
 
 use super::authority::{Authority, keep_management};
-use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
+use super::names::{DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
 use super::{in_consuls_form, methods, read_only, shown_token};
 use crate::api::Ctx;
 use crate::api::answer::{Call, HandlerError, HandlerResult, coded};
@@ -53,7 +53,7 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
     let tables = state.consul_acl();
     let write =
         Write { mode, tables, state, ctx, unstored: read_only::unstored(tables).filter(|_| mode != mode::COPY) };
-    write.complete(&mut changes).map_err(|why| coded(400, why))?;
+    write.complete(&mut changes).map_err(|why| coded(if mode == mode::CLONE && why == NO_TOKEN { 403 } else { 400 }, why))?;
     if args.is_strict {
         check_deletions(&changes, tables)?;
     }
@@ -183,7 +183,7 @@ impl Write<'_> {
         if !is_object_name(name) {
             return Err(format!("Invalid {kind}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"));
         }
-        check_length(&format!("Invalid {kind} {name}: Description"), description, TEXT_BYTES_MAX)
+        check_length(&format!("Invalid {kind} {name}: Description"), description, DESCRIPTION_BYTES_MAX)
     }
 
     fn policy(&self, id: &str) -> Option<&ConsulPolicy> {
@@ -244,7 +244,7 @@ impl Write<'_> {
         token.roles =
             self.links("role", &token.roles, |id| roles.contains(id) || self.tables.role(id).is_some(), id_of)?;
         let ConsulToken { service_identities, node_identities, templates, .. } = &*token;
-        check_length("Description", &token.description, TEXT_BYTES_MAX)
+        check_length("Description", &token.description, DESCRIPTION_BYTES_MAX)
             .and_then(|()| check_length("Subject", &token.subject, NAME_BYTES_MAX))
             .and_then(|()| check_identities(token.grant_count(), service_identities, node_identities, templates))
             .map_err(|why| format!("Invalid Token {}: {why}", token.accessor_id))

@@ -50,7 +50,11 @@ impl Fields {
         self.take(name, "a string")
     }
 
+    /// As in Consul, one string stands for a list of it.
     fn texts(&mut self, name: &str) -> Result<Vec<String>, String> {
+        if let Some((_, value @ Value::String(_))) = self.0.get_mut(&name.to_ascii_lowercase()) {
+            *value = Value::Array(vec![value.take()]);
+        }
         self.take(name, "a list of strings")
     }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::api::http::query::parse_bool;
-use crate::api::http::reply::{Refusal, json_reply, refusal};
+use crate::api::http::reply::{Refusal, empty_reply, json_reply, refusal};
 use crate::api::http::router::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
 use crate::wire::body::catalog::{CatalogRequest, view};
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::methods::{self};
 
-use super::{ConsulRendering, ConsulRequest};
+use super::{ConsulRendering, ConsulRequest, meta_headers};
 
 impl ConsulRequest<'_> {
     /// Plans a read under `catalog` or `health`.
@@ -28,12 +28,19 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "network segments are not served: remove segment"));
         }
         if self.info.agent.awaits_join {
-            return self.constant(serde_json::json!([self.info.agent.member()]).to_string());
+            return self.constant(serde_json::json!([self.info.agent.member(self.info.visitors.acl_enabled)]).to_string());
         }
         let name = if self.switch("wan")? { view::WAN } else { "" };
-        let query = self.read()?;
-        let allow_stale = query.allow_stale || self.info.agent.is_open;
-        self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, allow_stale, ..query })
+        let (region, auth_token) = (self.info.region.to_string(), self.token().to_owned());
+        let allow_stale = self.query.has("stale") || self.info.agent.is_open;
+        self.view(view::MEMBERS, name, QueryOptions { region, auth_token, allow_stale, ..QueryOptions::default() })
+    }
+
+    /// Answers that a node has no coordinates, with the headers that Go's client needs of every read.
+    pub(super) fn node_coordinates(&self) -> PlanResult {
+        self.read_options()?;
+        let meta = QueryMeta { index: 1, known_leader: !self.info.agent.lacks_servers, ..QueryMeta::default() };
+        Err(empty_reply(404).with_headers(meta_headers(&meta)).into())
     }
 
     pub(super) fn datacenter_coordinates(&self) -> PlanResult {

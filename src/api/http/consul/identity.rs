@@ -87,12 +87,12 @@ impl ConsulAgent {
     }
 
     /// Returns the process as a member of Consul's.
-    pub(super) fn member(&self) -> serde_json::Value {
+    pub(super) fn member(&self, has_acls: bool) -> serde_json::Value {
         let address = self.node.as_ref().and_then(|node| node.address);
         let address = &address.map_or_else(|| self.host.clone(), |address| address.to_string());
         let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
         let (id, name, datacenter, is_server) = (self.id(), self.node_name(), &self.datacenter, self.is_server());
-        Member { id, name, address, port, datacenter, is_server, status: ServerStatus::Alive }.to_json()
+        Member { id, name, address, port, datacenter, is_server, has_acls, status: ServerStatus::Alive }.to_json()
     }
 }
 
@@ -133,7 +133,8 @@ impl ConsulRequest<'_> {
         let node =
             agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));
         let meta = node.map_or_else(|| json!({}), |node| json!(node.meta));
-        let (member, has_acls) = (agent.member(), self.info.visitors.acl_enabled);
+        let has_acls = self.info.visitors.acl_enabled;
+        let member = agent.member(has_acls);
         let mut json = json!({
             "Meta": meta, "Coord": null, "xDS": null,
             "Config": {

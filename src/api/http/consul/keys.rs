@@ -45,7 +45,9 @@ impl ConsulRequest<'_> {
         let redirect = paths::alternative(key, &self.request.query);
         if keys_only || self.query.has("recurse") {
             let query = ReadOptions { prefix: key, ..options }.into();
-            let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), redirect, query };
+            // Consul still takes the misspelling of its first versions.
+            let separator = self.query.get("separator").or(self.query.get("seperator")).unwrap_or_default().to_owned();
+            let arguments = KvListRequest { keys_only, separator, redirect, query };
             let names = ConsulRendering::Names { may_be_empty: key.is_empty() };
             return self.call(methods::KvList, &arguments, if keys_only { names } else { ConsulRendering::Entries });
         }
@@ -119,7 +121,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Refuses a body that is too large, and has arrived without being announced.
-    fn check_size(&self) -> Result<(), Refusal> {
+    pub(super) fn check_size(&self) -> Result<(), Refusal> {
         let excess = self.route.size.excess(self.request.body.len(), &self.info.agent, 0);
         excess.map_or(Ok(()), |text| Err(refusal(413, &text)))
     }

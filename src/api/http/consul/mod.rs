@@ -41,7 +41,7 @@ use self::routes::{Handler, ROWS};
 pub(crate) use self::stored::{StoredCheck, stored_check, stored_service};
 use super::arguments::ReadOptions;
 use super::query::{Query, bearer_token, go_duration, parse_uint, percent_decode};
-use super::reply::{Refusal, refusal, text_reply};
+use super::reply::{Refusal, empty_reply, refusal, text_reply};
 use super::router::{PlanResult, Route, Router, split};
 use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
 
@@ -111,7 +111,9 @@ impl ConsulRequest<'_> {
         if has_namespace && self.route.takes("ns") {
             return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));
         }
-        let is_named = |name: &str| matches!(name, "dc" | "datacenter") && self.route.takes(name);
+        // Go's client sends its datacenter with every request, also with those about the agent itself.
+        let is_local = || self.route.pattern.starts_with("/v1/agent/");
+        let is_named = |name: &str| matches!(name, "dc" | "datacenter") && self.route.takes(name) && !is_local();
         self.query.pairs().filter(|it| is_named(it.0)).try_for_each(|(_, name)| self.require_own_datacenter(name))
     }
 
@@ -120,11 +122,14 @@ impl ConsulRequest<'_> {
         if is_own { Ok(()) } else { Err(refusal(500, "No path to datacenter")) }
     }
 
-    /// Refuses the request's verb, and names those of `pattern`.
+    /// Names the verbs of `pattern`, and refuses that of the request unless it asks for them.
     fn wrong_verb(&self, pattern: &str) -> PlanResult {
         let rows = ROWS.iter().filter(|row| row.route.pattern == pattern);
         let allowed: Vec<&str> = rows.flat_map(|row| row.route.verbs).copied().collect();
-        let reply = text_reply(405, &format!("method {} not allowed", self.request.method));
+        let reply = match &*self.request.method {
+            "OPTIONS" => empty_reply(200),
+            verb => text_reply(405, &format!("method {verb} not allowed")),
+        };
         Err(reply.with_headers([("Allow", allowed.join(", "))]).into())
     }
 
@@ -135,6 +140,7 @@ impl ConsulRequest<'_> {
 
     /// Plans `status/leader` and `status/peers`.
     fn status(&self) -> PlanResult {
+        self.allows_stale()?;
         let agent = &self.info.agent;
         // The health checks of containers call these routes before there is a leader, and Consul answers at once.
         if agent.is_open && agent.lacks_servers && !agent.is_beside_server {
@@ -167,10 +173,7 @@ impl ConsulRequest<'_> {
     }
 
     fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
-        let allow_stale = self.max_stale()?.is_some() || self.query.has("stale");
-        if allow_stale && self.query.has("consistent") {
-            return Err(refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics."));
-        }
+        let allow_stale = self.allows_stale()?;
         let index = self.query.non_empty("index").map_or(Ok(0), parse_uint);
         Ok(ReadOptions {
             region: &self.info.region,
@@ -180,6 +183,14 @@ impl ConsulRequest<'_> {
             max_query_time: self.query.wait()?,
             ..ReadOptions::default()
         })
+    }
+
+    fn allows_stale(&self) -> Result<bool, Refusal> {
+        let allows = self.max_stale()?.is_some() || self.query.has("stale");
+        if allows && self.query.pairs().any(|(name, _)| name == "consistent") {
+            return Err(refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics."));
+        }
+        Ok(allows)
     }
 
     /// Returns the age in nanoseconds up to which the caller accepts a stale result, if it names one.

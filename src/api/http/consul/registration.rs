@@ -133,7 +133,9 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
 
 /// Like [`parse`], for a route that reads a large body off the event loop.
 pub(super) fn parse_large<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
-    Object::read(&decode(body)?, "the body", read).map_err(|why| refusal(400, &why))
+    // Go decodes null like an object without fields.
+    let value = Some(decode(body)?).filter(|value| !value.is_null()).unwrap_or_else(|| serde_json::json!({}));
+    Object::read(&value, "the body", read).map_err(|why| refusal(400, &why))
 }
 
 /// Returns the first value of a body. Consul reads no further either.

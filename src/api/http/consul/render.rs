@@ -294,6 +294,7 @@ fn push_outcome(results: &[KvEntry], errors: &[KvTxnError], meta: Option<(i64, b
     if let Some((last_contact, has_leader)) = meta {
         out.raw(",\"Index\":0,\"LastContact\":").integer(last_contact.max(0)).raw(",\"KnownLeader\":");
         out.raw(if has_leader { "true" } else { "false" }).raw(",\"ConsistencyLevel\":\"\"");
+        out.raw(",\"NotModified\":false,\"Backend\":0,\"ResultsFilteredByACLs\":false");
     }
     out.raw("}");
 }

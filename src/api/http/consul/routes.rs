@@ -28,7 +28,7 @@ const NO_NODE: &str = "Missing node name";
 const NO_SESSION: &str = "Missing session";
 
 pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: false, at_nomad: false, ..Route::PLAIN };
-    GET "/v1/kv/*" [ALL READ "recurse" "keys" "separator" "raw"] "key:read" Values => |ask| ask.get_key();
+    GET "/v1/kv/*" [ALL READ "recurse" "keys" "separator" "seperator" "raw"] "key:read" Values => |ask| ask.get_key();
     PUT "/v1/kv/*" [ALL "cas" "acquire" "release" "flags"] "key:write" Value => |ask| ask.put_key();
     DELETE "/v1/kv/*" [ALL "cas" "recurse"] "key:write" Value => |ask| ask.delete_key();
 
@@ -47,7 +47,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/catalog/node/*" [ALL READ VIEW] "filtered" Values, missing(NO_NODE) => |ask| ask.catalog(view::NODE);
     GET "/v1/catalog/node-services/*" [ALL READ VIEW] "filtered" Values, missing(NO_NODE)
         => |ask| ask.catalog(view::NODE_SERVICES);
-    GET "/v1/catalog/datacenters" [ALL] "none" Values => |ask| ask.datacenters();
+    GET "/v1/catalog/datacenters" ["token" "pretty"] "none" Values => |ask| ask.datacenters();
     PUT "/v1/catalog/register" [ALL] "node:write" Small, exact => |ask| ask.catalog_register();
     PUT "/v1/catalog/deregister" [ALL] "node:write" Small, exact => |ask| ask.catalog_deregister();
 
@@ -84,7 +84,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/agent/version" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_version();
     GET "/v1/agent/metrics" ["token" "pretty" "format"] "loopback, or agent:read" Small, exact, at_nomad
         => |ask| ask.metrics();
-    GET "/v1/agent/members" [ALL READ VIEW "wan" "!segment"] "filtered" Small, exact => |ask| ask.members();
+    GET "/v1/agent/members" [ALL VIEW "stale" "wan" "!segment"] "filtered" Small, exact => |ask| ask.members();
     PUT "/v1/agent/reload" [ALL] "loopback, or agent:write" Small => |ask| ask.reload();
     PUT "/v1/agent/token/default" [ALL] "agent:write" Small => |ask| ask.set_token(|it| &mut it.default);
     PUT "/v1/agent/token/acl_token" [ALL] "agent:write" Small => |ask| ask.set_token(|it| &mut it.default);
@@ -97,8 +97,8 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/agent/force-leave/:" [ALL] "operator:write, or node:write" Small => |ask| ask.force_leave();
     PUT "/v1/agent/leave" [ALL] "agent:write" Small => |ask| ask.leave();
 
-    GET "/v1/status/leader" [NOMAD_READ "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
-    GET "/v1/status/peers" [NOMAD_READ "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
+    GET "/v1/status/leader" [NOMAD_READ "max_stale" "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
+    GET "/v1/status/peers" [NOMAD_READ "max_stale" "dc" "datacenter"] "none" Values, exact, at_nomad => |ask| ask.status(), else as_nomad;
     GET "/v1/operator/raft/configuration" [ALL READ] "operator:read" Values, exact => |ask| ask.raft_configuration();
     DELETE "/v1/operator/raft/peer" [ALL "id" "address"] "management" Values, exact => |ask| ask.remove_peer();
     GET "/v1/operator/autopilot/health" [ALL READ] "operator:read" Values, exact => |ask| ask.autopilot_health();
@@ -111,11 +111,11 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
 
     // There are no coordinates. No service has an empty name, so that list is empty, and a blocking query waits.
     GET "/v1/coordinate/nodes" [ALL READ VIEW "node-meta"] "none" Values => |ask| ask.catalog(view::SERVICE_CHECKS);
-    GET "/v1/coordinate/node/*" [ALL] "none" Values => |_| Err(refusal(404, "holdfast has no network coordinates"));
-    GET "/v1/coordinate/datacenters" [ALL] "none" Values => |ask| ask.datacenter_coordinates();
+    GET "/v1/coordinate/node/*" [ALL READ] "none" Values => |ask| ask.node_coordinates();
+    GET "/v1/coordinate/datacenters" ["token" "pretty"] "none" Values => |ask| ask.datacenter_coordinates();
 
     PUT "/v1/acl/bootstrap" [ALL ACL] "none" Small => |ask| ask.bootstrap();
-    POST "/v1/acl/login" [ALL ACL] "none" Small => |ask| ask.login();
+    POST "/v1/acl/login" [ALL ACL] "none" Values => |ask| ask.login();
     POST "/v1/acl/logout" [ALL ACL] "own secret" Small => |ask| ask.logout();
     GET "/v1/acl/token/self" [ALL READ ACL] "none" Small, exact => |ask| ask.own_token();
     GET "/v1/acl/tokens" [ALL READ ACL ACL_LIST] "acl:read" Small, unlent => |ask| ask.list_acls(TOKEN);
@@ -161,6 +161,6 @@ fn ignore_token(_: &ConsulRequest<'_>) -> PlanResult {
 }
 
 /// Refuses a verb for a route that is that of the ordinary HTTP port.
-fn as_nomad(_: &ConsulRequest<'_>) -> PlanResult {
-    Err(refusal(405, INVALID_METHOD))
+fn as_nomad(ask: &ConsulRequest<'_>) -> PlanResult {
+    if ask.request.method == "OPTIONS" { ask.wrong_verb(ask.route.pattern) } else { Err(refusal(405, INVALID_METHOD)) }
 }

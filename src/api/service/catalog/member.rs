@@ -19,11 +19,12 @@ pub(in crate::api) struct Member<'a> {
     pub(in crate::api) port: u16,
     pub(in crate::api) datacenter: &'a str,
     pub(in crate::api) is_server: bool,
+    pub(in crate::api) has_acls: bool,
     pub(in crate::api) status: ServerStatus,
 }
 
 impl Member<'_> {
-    /// Returns the member with the protocol numbers of Consul 1.7.3, without which Orbitz cannot decode it.
+    /// Returns the member with the protocol numbers of Consul, without which Orbitz cannot decode it.
     pub(in crate::api) fn to_json(&self) -> Value {
         let status = match self.status {
             ServerStatus::Alive => 1,
@@ -32,6 +33,7 @@ impl Member<'_> {
         };
         let mut tags = json!({
             "role": if self.is_server { "consul" } else { "node" },
+            "acls": if self.has_acls { "1" } else { "0" },
             "dc": self.datacenter,
             "id": self.id,
             "build": format!("{CONSUL_VERSION}:{CONSUL_REVISION}"),

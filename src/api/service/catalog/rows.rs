@@ -67,7 +67,7 @@ pub(super) enum Row<'a> {
     Check(CheckRow<'a>),
     Node(Machine<'a>),
     /// A member, and whether it is named as across datacenters.
-    Member(Machine<'a>, bool),
+    Member { machine: Machine<'a>, is_wan: bool, has_acls: bool },
 }
 
 /// Writes rows for one caller.
@@ -115,7 +115,7 @@ impl<'a> Writer<'a> {
                 self.push_node_fields(machine, "Meta", out);
                 push_indexes(Some(machine.indexes(self.state)), out);
             }),
-            Row::Member(machine, is_wan) => out.json(&self.member(machine, is_wan).to_string()),
+            Row::Member { machine, is_wan, has_acls } => out.json(&self.member(machine, is_wan, has_acls).to_string()),
         }
     }
 
@@ -188,11 +188,11 @@ impl<'a> Writer<'a> {
         out.list(of_node.chain(own), push);
     }
 
-    fn member(self, machine: Machine<'_>, is_wan: bool) -> Value {
+    fn member(self, machine: Machine<'_>, is_wan: bool, has_acls: bool) -> Value {
         let status = machine.server.map_or_else(|| machine.status(self.state), |server| server.status);
         let (address, port) = machine.address();
         let name = if is_wan { [machine.name(), self.datacenter].join(".") } else { machine.name().to_owned() };
         let (id, is_server) = (machine.id(), machine.server.is_some());
-        Member { id, name: &name, address, port, datacenter: self.datacenter, is_server, status }.to_json()
+        Member { id, name: &name, address, port, datacenter: self.datacenter, is_server, has_acls, status }.to_json()
     }
 }

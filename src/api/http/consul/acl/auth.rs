@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::api::http::consul::registration::{Object, Parsed, parse, parse_large};
+use crate::api::http::consul::registration::{Object, Parsed, parse_large};
 use crate::api::http::consul::{ConsulRendering, ConsulRequest};
 use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::router::PlanResult;
@@ -20,12 +20,17 @@ impl ConsulRequest<'_> {
             let arguments = ConsulLoginRequest { write: write.clone(), ..login };
             self.call(methods::ConsulLogin, &arguments, ConsulRendering::AclToken)
         };
-        call(parse(self.body(|| call(ConsulLoginRequest::default()))?, login)?)
+        self.check_size()?;
+        call(parse_large(self.body(|| call(ConsulLoginRequest::default()))?, login)?)
     }
 
     /// Plans a logout, which must not delete the agent's default token.
     pub(in crate::api::http::consul) fn logout(&self) -> PlanResult {
-        self.call(methods::ConsulLogout, &WriteOnly { write: self.write_with_own_token() }, ConsulRendering::Logout)
+        let write = self.write_with_own_token();
+        if write.auth_token.is_empty() && self.info.visitors.acl_enabled {
+            return Err(refusal(401, "Supplied token does not exist: a logout must send the token that it ends"));
+        }
+        self.call(methods::ConsulLogout, &WriteOnly { write }, ConsulRendering::Logout)
     }
 }
 
@@ -39,8 +44,8 @@ fn login(object: &mut Object<'_>) -> Parsed<ConsulLoginRequest> {
     })
 }
 
-/// Reads the body of an auth method.
-pub(super) fn method(body: &[u8]) -> Result<ConsulAuthMethod, Refusal> {
+/// Reads the body of an auth method. An update may leave out the type.
+pub(super) fn method(body: &[u8], is_update: bool) -> Result<ConsulAuthMethod, Refusal> {
     let (kind, method) = parse_large(body, |object| {
         skip_generated(object)?;
         let kind = object.text("Type")?;
@@ -57,7 +62,7 @@ pub(super) fn method(body: &[u8]) -> Result<ConsulAuthMethod, Refusal> {
         };
         Ok((kind, method))
     })?;
-    if kind == "jwt" {
+    if kind == "jwt" || (is_update && kind.is_empty()) {
         Ok(method)
     } else {
         Err(refusal(400, "Invalid Auth Method: the only Type that is served is jwt"))

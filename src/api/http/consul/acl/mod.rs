@@ -55,6 +55,9 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn own_token(&self) -> PlanResult {
+        if self.token().is_empty() && self.info.visitors.acl_enabled {
+            return Err(refusal(403, "the request has no token: ACL not found"));
+        }
         let rendering = if self.is_token_lent() { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
         self.call(methods::ConsulAclSelf, &GenericRequest { query: self.read()? }, rendering)
     }
@@ -97,7 +100,7 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn acl_by_id(&self, kind: &str) -> PlanResult {
-        if matches!(kind, kind::POLICY | kind::ROLE) && !is_uuid(self.name()) {
+        if matches!(kind, kind::POLICY | kind::ROLE) && !is_uuid(self.name()) && self.info.visitors.acl_enabled {
             let text = format!("the ID of a {kind} is a UUID; to read one by its name, use {kind}/name/NAME");
             return Err(refusal(400, &text));
         }
@@ -154,7 +157,7 @@ impl ConsulRequest<'_> {
         match kind {
             kind::POLICY => changes.policies.push(parse_large(body, policy)?),
             kind::ROLE => changes.roles.push(parse_large(body, role)?),
-            kind::METHOD => changes.methods.push(auth::method(body)?),
+            kind::METHOD => changes.methods.push(auth::method(body, mode == mode::UPDATE)?),
             kind::BINDING_RULE => changes.binding_rules.push(parse_large(body, auth::binding_rule)?),
             _ => changes.tokens.push(parse_large(body, token)?),
         }

@@ -1,5 +1,7 @@
 //! Renders Consul's ACL objects, and the errors of its ACL routes that clients recognize.
 
+use std::collections::BTreeSet;
+
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
@@ -61,6 +63,7 @@ fn policy(policy: &ConsulPolicy, is_in_list: bool) -> Value {
     let mut object = finished(object, [("Datacenters", json!(datacenters))], (*create_index, *modify_index));
     if let Some(fields) = object.as_object_mut().filter(|_| is_in_list) {
         fields.remove("Rules");
+        fields.entry("Datacenters").or_insert(Value::Null);
     }
     object
 }
@@ -141,15 +144,19 @@ fn links(links: &[ConsulLink]) -> Value {
 }
 
 fn identities(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) -> [(&'static str, Value); 2] {
-    let service = |identity: &ConsulServiceIdentity| match identity.datacenters.as_slice() {
-        [] => json!({ "ServiceName": identity.service_name }),
-        datacenters => json!({ "ServiceName": identity.service_name, "Datacenters": datacenters }),
+    // The identities of one service are shown as one, which is for all datacenters if any of them is.
+    let service = |same: &[&ConsulServiceIdentity]| {
+        let mut object = json!({ "ServiceName": same.first().map(|identity| &identity.service_name) });
+        if same.iter().all(|identity| !identity.datacenters.is_empty()) {
+            object["Datacenters"] = json!(BTreeSet::from_iter(same.iter().flat_map(|identity| &identity.datacenters)));
+        }
+        object
     };
     let mut services = Vec::from_iter(services);
     services.sort_by_key(|identity| &identity.service_name);
     let node = |it: &ConsulNodeIdentity| json!({ "NodeName": it.node_name, "Datacenter": it.datacenter });
     [
-        ("ServiceIdentities", services.into_iter().map(service).collect()),
+        ("ServiceIdentities", services.chunk_by(|a, b| a.service_name == b.service_name).map(service).collect()),
         ("NodeIdentities", nodes.iter().map(node).collect()),
     ]
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"regexp"
@@ -17,50 +18,42 @@ var allowed = []struct {
 	when   func(difference) bool
 	reason string
 }{
-	{re(`\.(CreateIndex|ModifyIndex|Hash|ContentHash)$`), nil,
-		"Indexes and hashes are opaque."},
-	{re(`(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
-		"Each program chooses the IDs of its nodes and sessions."},
-	{re(`(Meta|\.ServiceTags|^catalog/node-services/.* \.Services)$`), isEmptyForNull,
-		"An empty list or object takes the place of null. Consul has both, by what was registered."},
-	{re(`Meta\.consul-(network-segment|version)$`), func(d difference) bool { return d.isGotAbsent },
-		"There are no network segments, and no version of Consul."},
-	{re(`^agent/health/.*\.Definition\.\w+$`), difference.isOnlyInForm,
-		"The empty definition of a check has no fields, as in Consul's other routes."},
-	{re(`^txn \.(Index|LastContact|KnownLeader|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$|^txn headers\.X-Consul`), nil,
-		"A transaction that only reads answers like one that writes."},
+	{re(`\.(CreateIndex|ModifyIndex|Hash|ContentHash)$|(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
+		"Each program chooses its indexes, its hashes, and the IDs of its nodes and sessions."},
+	{re(`\.(Output|Description)$`), isOwnWording,
+		"Each program words its built-in policies and the results of its probes, and Consul's first probe comes late."},
+	{re(`(Meta|\.ServiceTags|\.ServiceChecks|^catalog/node-services/.* \.Services)$`), isEmptyForNull,
+		"Null and an empty list or object stand for each other. Consul has both, by what was registered."},
+	{re(`Meta\.consul-(network-segment|version)$|\.Services\[consul]\.(Port|Meta)|^agent/self#/Stats/(agent/|serf|raft/num_peers)`), nil,
+		"There are no network segments, no protocols of Consul with their port and versions, and few statistics."},
 	{re(`^dns \S+ consul\.service\.consul status$`), func(d difference) bool { return d.got == 0 },
 		"The checks of an agent do not count for the server that has its name."},
 	{re(`^dns `), func(d difference) bool { return d.history.hasOddAddress },
 		"DNS leaves out an instance whose address is no host name, where Consul answers with a CNAME that leads nowhere."},
 	{re(`^(catalog|health)/.*\.(Service\.|Services\[[^]]*]\.|Service)Address$`), isNodeAddressForEmpty,
 		"The node's address takes the place of an instance's empty one."},
-	{re(`(serfHealth|http-up|tcp-up|tcp-down)]\.Output$`), nil,
-		"Each program words the results of its probes, and Consul's first probe comes late."},
-	{re(`\.Output$`), func(d difference) bool { return d.checkField("Notes") == notesOfProbe },
-		"The same holds for the probes of files."},
-	{re(`\.Services\[consul]\.(Port|Meta)`), nil,
-		"A server has its own port, and no versions of Consul's protocols."},
-	{re(` status$`), isCallersMistake,
-		"Consul answers many mistakes of callers with 500, which tells a client to try again."},
-	{re(`^catalog/register status$`),
-		func(d difference) bool {
-			return d.got == 400 && strings.Contains(d.explanation, "Must provide address")
-		},
-		"A new node needs an address, even with SkipNodeUpdate."},
+	{re(` status$`), isOtherRefusal,
+		"A caller's mistake gets 400 or 404, where 500 would tell it to try again, and a denial always gets 403."},
+	{re(`^(catalog/register|acl/.*|txn) status$`), isMeaninglessWrite,
+		"A new node needs an address, a write of ACLs must not name another datacenter, and check-session needs a session."},
+	{re(`^kv/.* status$`), isOtherRedirect,
+		"An unclean key is read elsewhere only if it exists there. Its PUT gets 307, as in later versions, and its DELETE no redirect."},
+	{re(`^kv/.*\.LockIndex$`), func(d difference) bool { return d.want == json.Number("0") },
+		"A write that takes no lock keeps the LockIndex."},
+	{re(`^session/`), isOtherCase,
+		"A session shows its node's own spelling, and names a check in that check's letter case."},
+	{re(`^agent/(self|reload|metrics)\S* status$`), func(d difference) bool { return d.want == 403 && d.got == 200 },
+		"agent/self needs no token, nor do reloads and metrics over loopback."},
+	{re(`headers\.X-Consul-Results-Filtered-By-ACLs$`), nil,
+		"No answer reveals that there is something which its caller may not see."},
 	{re(`\.Type$`), func(d difference) bool { return d.want == "" },
 		"A check has its type in every list."},
 	{re(`^health/.*\.Output$`), func(d difference) bool { return d.history.lagging[d.checkField("CheckID")] },
 		"A new output without a new status reaches the servers late, or never if the check passes."},
-	{re(`\.(Name|ServiceName)$|^health/checks/\S* \[[^]]*]$`),
-		func(d difference) bool { return d.history.renamed[d.checkField("ServiceID")] },
-		"A check shows the present name of its instance, and not the one at its own registration."},
-	{re(`^dns SRV .* \.Records$`), isWeightAfterRenaming,
-		"A check from before its instance got another name counts for the weight."},
+	{re(`\.(Name|ServiceName|ServiceTags)$|^health/checks/\S* \[[^]]*]$|^dns SRV .* \.Records$`), followsPresentInstance,
+		"A check goes by the present name and tags of its instance, also for the weight, and not by those at its own registration."},
 	{re(`^dns SRV .* \.Records$`), hasFurtherWeights,
 		"Instances on one node with the same address and port have an SRV record for each weight, of which Consul picks one."},
-	{re(`\.ServiceTags$`), func(d difference) bool { return d.history.retagged[d.checkField("ServiceID")] },
-		"A check shows the present tags of its instance."},
 	{re(`^dns A.* \.Records$`), isAliasBesideAddress,
 		"A name that has an address has no CNAME, not even for the other family of addresses."},
 	{re(`^dns A.* \.Records$`), hasOtherFamily,
@@ -89,9 +82,52 @@ func isNeverCompared(d difference) bool {
 
 func isNodeAddressForEmpty(d difference) bool { return d.want == "" && d.got == d.nodeAddress }
 
-func isCallersMistake(d difference) bool { return d.want == 500 && (d.got == 400 || d.got == 404) }
+var ownTexts = re(`(serfHealth|http-up|tcp-up|tcp-down)]\.Output$|^\[00000000-0000-0000-0000-00000000000[12]]\.Description$`)
 
-func isEmptyForNull(d difference) bool { return d.isOnlyInForm() && d.want == nil && !d.isGotAbsent }
+func isOwnWording(d difference) bool {
+	return ownTexts.MatchString(d.field) || (strings.HasSuffix(d.field, ".Output") && d.checkField("Notes") == notesOfProbe)
+}
+
+func isOtherRefusal(d difference) bool {
+	switch d.got {
+	case 400, 404:
+		return d.want == 500
+	case 403:
+		return (d.want == 409 && d.route == "txn") || (d.want == 500 && strings.HasPrefix(d.route, "agent/join/")) ||
+			(d.want == 404 && strings.HasPrefix(d.request, "DELETE acl/") && strings.Contains(d.explanation, "ACL not found"))
+	}
+	return false
+}
+
+func isMeaninglessWrite(d difference) bool {
+	return (d.got == 400 && strings.Contains(d.explanation, "Must provide address")) ||
+		(d.got == 500 && !strings.HasPrefix(d.request, "GET ") && strings.Contains(d.explanation, "No path to datacenter")) ||
+		(d.got == 409 && strings.HasSuffix(d.request, `"check-session","Key":"a"}}]`))
+}
+
+func isOtherRedirect(d difference) bool {
+	method, _, _ := strings.Cut(d.request, " ")
+	return d.want == 301 && d.got == map[string]int{"GET": 404, "PUT": 307, "DELETE": 200}[method]
+}
+
+func isOtherCase(d difference) bool {
+	return (strings.HasSuffix(d.field, ".Node") && strings.EqualFold(fmt.Sprint(d.want), fmt.Sprint(d.got))) ||
+		(d.field == "status" && strings.Contains(d.explanation, "Missing check 'DISK'"))
+}
+
+func followsPresentInstance(d difference) bool {
+	switch {
+	case strings.HasPrefix(d.route, "dns "):
+		return slices.Contains(slices.Collect(maps.Values(d.history.renamed)), true) && differsOnlyInWeights(d)
+	case strings.HasSuffix(d.field, "Tags"):
+		return d.history.retagged[d.checkField("ServiceID")]
+	}
+	return d.history.renamed[d.checkField("ServiceID")]
+}
+
+func isEmptyForNull(d difference) bool {
+	return d.isOnlyInForm() && !d.isWantAbsent && !d.isGotAbsent && (d.want == nil || strings.HasSuffix(d.field, "Checks"))
+}
 
 var weights = re(`SRV 1 \d+`)
 
@@ -102,10 +138,6 @@ func differsOnlyInWeights(d difference) bool {
 		return slices.Compact(all)
 	}
 	return slices.Equal(bare(d.want), bare(d.got))
-}
-
-func isWeightAfterRenaming(d difference) bool {
-	return slices.Contains(slices.Collect(maps.Values(d.history.renamed)), true) && differsOnlyInWeights(d)
 }
 
 func hasFurtherWeights(d difference) bool {

@@ -184,6 +184,9 @@ func (h *history) mask(route, request string, want *answer, got answer) []int {
 		want.body, want.headers = anything, object{}
 		return append(statuses, got.status)
 	}
+	maps.DeleteFunc(want.headers, func(name string, _ any) bool {
+		return isNeverCompared(difference{route: route, field: "headers." + name})
+	})
 	if text, isError := want.errorText(); isError {
 		want.body = when(text != "", anything+wordsOf(text))
 		return statuses

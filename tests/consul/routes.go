@@ -98,7 +98,7 @@ func (s *sweep) run(in *section, v variation) bool {
 // the read is a variation, before which nothing has changed.
 func (s *sweep) compare(in *section, v variation, r request, isCall bool) (wantStatus, gotStatus int) {
 	route, _, _ := strings.Cut(r.path, "?")
-	if route += when(r.part != "", "#"); r.method == "DNS" {
+	if route += when(r.part != "", "#"+r.part); r.method == "DNS" {
 		route = "dns " + strings.Replace(route, "/", " ", 1)
 	}
 	var want, got answer

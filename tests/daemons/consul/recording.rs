@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use regex::{Captures, Regex};
@@ -88,9 +87,8 @@ fn fits(pattern: &Value, value: Option<&Value>) -> bool {
 }
 
 #[test]
-fn answers_match_those_of_consul_except_for_the_listed_differences() {
-    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/cases");
-    let [recording, known] = ["recording", "differences"].map(|name| fs::read_to_string(cases.join(name)).unwrap());
+fn answers_match_those_of_consul() {
+    let recording = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/consul/cases/recording")).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let tokens = format!("tokens {{ initial_management = \"{MANAGEMENT}\" agent = \"{MANAGEMENT}\" }}");
     let acl = format!("-hcl=acl {{ enabled = true default_policy = \"deny\" {tokens} }}");
@@ -106,18 +104,14 @@ fn answers_match_those_of_consul_except_for_the_listed_differences() {
         let mut response = replay.send(line);
         let Some(recorded) = lines.get(nth + 1).filter(|next| next.starts_with('<')) else { continue };
         let words: Vec<_> = line.split('\t').collect();
-        let name = format!("{} {} {}", nth + 1, words[1], words[2]);
-        let (is_read, is_known) = (words[1] == "GET", known.lines().any(|known| known == name));
         let deadline = Instant::now() + if wrong.is_empty() { TIMEOUT } else { LATER_TIMEOUT };
-        while !replay.accepts(recorded, &response) && is_read && !is_known && Instant::now() < deadline {
+        while !replay.accepts(recorded, &response) && words[1] == "GET" && Instant::now() < deadline {
             pause_briefly();
             response = replay.send(line);
         }
-        match (replay.accepts(recorded, &response), is_known) {
-            (false, false) => wrong.push(format!("{name}\n    has {} {:.400}", response.status, response.text())),
-            // A read may fit for a moment.
-            (true, true) if !is_read => wrong.push(format!("{name}\n    is listed, but no longer differs")),
-            _ => {}
+        if !replay.accepts(recorded, &response) {
+            let name = format!("{} {} {}", nth + 1, words[1], words[2]);
+            wrong.push(format!("{name}\n    has {} {:.400}", response.status, response.text()));
         }
     }
     assert!(replay.values.len() > 1, "the recording has set no variables");

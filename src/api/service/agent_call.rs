@@ -34,6 +34,8 @@ pub(crate) enum AgentCall {
     /// Leaves the cluster, and stops the process.
     Leave,
     SetToken(TokenOrders),
+    /// Replaces the token `agent_recovery` until the process ends.
+    SetRecoveryToken(Token),
     /// Only asks whether the caller may read the metrics of the process.
     #[default]
     ReadMetrics,
@@ -83,7 +85,7 @@ impl AgentRequest {
             AgentCall::Reload => "reload",
             AgentCall::Join(_) => "join",
             AgentCall::Leave => "leave",
-            AgentCall::SetToken(_) => "set-token",
+            AgentCall::SetToken(_) | AgentCall::SetRecoveryToken(_) => "set-token",
             AgentCall::ReadMetrics | AgentCall::ReadSelf(_) => "read-metrics",
         };
         PermissionQuery { action: action.into(), id: self.id.clone(), query: self.query.clone(), ..Default::default() }

@@ -33,6 +33,8 @@ pub(in crate::server) fn overdue() -> String {
 /// The calls that wait for the result of a reload.
 #[derive(Default)]
 pub(in crate::server) struct Reloads {
+    /// The token of `agent/token/agent_recovery`, which takes the place of the configured one.
+    pub(in crate::server) recovery_token: Option<crate::base::secret::Token>,
     waiting: Vec<CallId>,
     /// The calls that wait for a reload of only the services' files, if one is in progress.
     for_services: Option<Vec<CallId>>,

@@ -14,7 +14,10 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::msgpack::owned;
 
-use super::names::{DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
+use super::names::{
+    DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name,
+    is_object_name,
+};
 
 const UNMAPPED: &str = "is not in ClaimMappings";
 const NO_MANAGEMENT: &str = "a login never gets global-management";

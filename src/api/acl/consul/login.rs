@@ -26,7 +26,7 @@ use crate::wire::methods::{ConsulLogin, ConsulLogout};
 
 use super::binding;
 use super::methods::{NEEDED_KEYS_WAIT, with_secrets};
-use super::names::{NAME_BYTES_MAX, DESCRIPTION_BYTES_MAX};
+use super::names::{DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX};
 
 /// Maximum length of a JWT, in bytes.
 const JWT_BYTES_MAX: usize = 16 * 1024;
@@ -58,7 +58,10 @@ pub(in crate::api) fn login(request: &Call<'_, ConsulLogin>, state: &State, ctx:
     let description = if meta.is_empty() { String::new() } else { format!(": {}", json!(meta)) };
     let description = format!("token created via login{description}");
     if description.len() > DESCRIPTION_BYTES_MAX || bearer_token.len() > JWT_BYTES_MAX {
-        return Err(coded(400, format_args!("Meta may have {DESCRIPTION_BYTES_MAX} bytes, and BearerToken {JWT_BYTES_MAX}")));
+        return Err(coded(
+            400,
+            format_args!("Meta may have {DESCRIPTION_BYTES_MAX} bytes, and BearerToken {JWT_BYTES_MAX}"),
+        ));
     }
     let config = JwtConfig::parse(&with_secrets(method, state, ctx)?.config)?;
     let jwt = Jwt::parse(&bearer_token).ok_or_else(|| invalid("it is malformed"))?;

@@ -18,7 +18,10 @@ use crate::wire::entry::Command;
 use crate::wire::methods::ConsulAclWrite;
 
 use super::authority::{Authority, keep_management};
-use super::names::{DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
+use super::names::{
+    DESCRIPTION_BYTES_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name,
+    is_object_name,
+};
 use super::{in_consuls_form, methods, read_only, shown_token};
 use crate::api::Ctx;
 use crate::api::answer::{Call, HandlerError, HandlerResult, coded};
@@ -53,7 +56,9 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
     let tables = state.consul_acl();
     let write =
         Write { mode, tables, state, ctx, unstored: read_only::unstored(tables).filter(|_| mode != mode::COPY) };
-    write.complete(&mut changes).map_err(|why| coded(if mode == mode::CLONE && why == NO_TOKEN { 403 } else { 400 }, why))?;
+    write
+        .complete(&mut changes)
+        .map_err(|why| coded(if mode == mode::CLONE && why == NO_TOKEN { 403 } else { 400 }, why))?;
     if args.is_strict {
         check_deletions(&changes, tables)?;
     }

@@ -28,7 +28,8 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "network segments are not served: remove segment"));
         }
         if self.info.agent.awaits_join {
-            return self.constant(serde_json::json!([self.info.agent.member(self.info.visitors.acl_enabled)]).to_string());
+            return self
+                .constant(serde_json::json!([self.info.agent.member(self.info.visitors.acl_enabled)]).to_string());
         }
         let name = if self.switch("wan")? { view::WAN } else { "" };
         let (region, auth_token) = (self.info.region.to_string(), self.token().to_owned());

@@ -1,6 +1,6 @@
 //! Consul's routes that change an agent itself: by which machines join and leave, and get their tokens.
 
-use crate::api::http::reply::refusal;
+use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::router::PlanResult;
 use crate::api::service::agent_call::{AgentCall, TokenOrders};
 use crate::base::secret::Token;
@@ -28,6 +28,16 @@ impl ConsulRequest<'_> {
 
     /// Plans a route below `agent/token/`, whose token has this `place` among the orders.
     pub(super) fn set_token(&self, place: fn(&mut TokenOrders) -> &mut Option<Token>) -> PlanResult {
+        let mut orders = TokenOrders::default();
+        *place(&mut orders) = Some(self.given_token()?);
+        self.call_about_agent(AgentCall::SetToken(orders))
+    }
+
+    pub(super) fn set_recovery_token(&self) -> PlanResult {
+        self.call_about_agent(AgentCall::SetRecoveryToken(self.given_token()?))
+    }
+
+    fn given_token(&self) -> Result<Token, Refusal> {
         let token = registration::parse(&self.request.body, |object| object.text("Token"))?;
         if token.len() >= TOKEN_BYTES_MAX || token.contains(char::is_control) {
             return Err(refusal(400, &format!("Token must be one line of less than {TOKEN_BYTES_MAX} bytes")));
@@ -38,9 +48,7 @@ impl ConsulRequest<'_> {
                 "this process has no node agent; its tokens are in consul.token_file and dns.token_file",
             ));
         }
-        let mut orders = TokenOrders::default();
-        *place(&mut orders) = Some(Token(token));
-        self.call_about_agent(AgentCall::SetToken(orders))
+        Ok(Token(token))
     }
 
     pub(super) fn call_about_agent(&self, call: AgentCall) -> PlanResult {

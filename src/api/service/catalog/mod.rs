@@ -362,7 +362,14 @@ impl<'a> Catalog<'a> {
             view::MEMBERS => {
                 let is_wan = self.args.name == view::WAN;
                 let is_member = |it: &Machine<'a>| it.server.is_some() || (!is_wan && it.node.is_some_and(has_agent));
-                self.list(self.machines().filter(is_member).map(|machine| Row::Member { machine, is_wan, has_acls: self.ctx.server.acl_enabled }), meta)
+                self.list(
+                    self.machines().filter(is_member).map(|machine| Row::Member {
+                        machine,
+                        is_wan,
+                        has_acls: self.ctx.server.acl_enabled,
+                    }),
+                    meta,
+                )
             }
             _ => Err(coded(400, "the catalog has no such view; upgrade the servers")),
         }

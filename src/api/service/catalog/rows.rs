@@ -67,7 +67,11 @@ pub(super) enum Row<'a> {
     Check(CheckRow<'a>),
     Node(Machine<'a>),
     /// A member, and whether it is named as across datacenters.
-    Member { machine: Machine<'a>, is_wan: bool, has_acls: bool },
+    Member {
+        machine: Machine<'a>,
+        is_wan: bool,
+        has_acls: bool,
+    },
 }
 
 /// Writes rows for one caller.

@@ -49,7 +49,8 @@ impl Server {
         if matches!(request.call, AgentCall::Join(_)) && !like.is_consul_agent {
             return self.end_membership_call(now, id, Err(with_status(403, NOT_FOR_ENROLLED)));
         }
-        let (token, recovery) = (&request.query.auth_token, &self.settings.given.recovery.0);
+        let token = &request.query.auth_token;
+        let recovery = self.reloads.recovery_token.as_ref().map_or(&self.settings.given.recovery.0, |set| &set.0);
         if !recovery.is_empty() && !request.is_token_lent && token_digest(token) == token_digest(recovery) {
             let all = ServicePermissions { has_acls: true, writes_agent: true, ..ServicePermissions::default() };
             let permissions = ServicePermissions { accessor: "agent_recovery".into(), ..all };
@@ -81,11 +82,16 @@ impl Server {
         if let Some(text) = refusal {
             return self.end_membership_call(now, id, Err(with_status(403, text)));
         }
-        if let AgentCall::SetToken(orders) = request.call {
-            return match permissions.has_acls {
-                true => self.reloads.set_tokens(context!(self, now), id, orders),
-                false => self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled"))),
-            };
+        match request.call {
+            AgentCall::SetToken(_) | AgentCall::SetRecoveryToken(_) if !permissions.has_acls => {
+                return self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled")));
+            }
+            AgentCall::SetToken(orders) => return self.reloads.set_tokens(context!(self, now), id, orders),
+            AgentCall::SetRecoveryToken(token) => {
+                self.reloads.recovery_token = Some(token);
+                return self.end_membership_call(now, id, Ok(()));
+            }
+            _ => {}
         }
         self.calls.enter(id, Step::ChangingMembership { deadline: now + CALL_LIMIT });
         if let AgentCall::Join(address) = request.call {

@@ -60,7 +60,7 @@ impl Server {
                 let question = active.for_agent.insert(Box::new(request)).question();
                 self.ask_about_caller(now, id, question);
             }
-            Join(_) | Leave | SetToken(_) => {
+            Join(_) | Leave | SetToken(_) | SetRecoveryToken(_) => {
                 active.for_agent = Some(Box::new(request.clone()));
                 self.on_membership_call(now, id, &request);
             }
@@ -107,7 +107,10 @@ impl Server {
                 return self.reloads.reload_services(context!(self, now), id, it.has_acls && it.writes_agent);
             }
             (Some(AgentCall::ReadMetrics), Ok(permissions)) => return self.answer_with(id, &permissions),
-            (Some(AgentCall::Join(_) | AgentCall::Leave | AgentCall::SetToken(_)), Ok(permissions)) => {
+            (
+                Some(AgentCall::Join(_) | AgentCall::Leave | AgentCall::SetToken(_) | AgentCall::SetRecoveryToken(_)),
+                Ok(permissions),
+            ) => {
                 return self.on_membership_permissions(now, id, &permissions);
             }
             (_, Ok(permissions)) => relay.agent.changes.on_permissions(id, permissions),

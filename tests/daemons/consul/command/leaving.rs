@@ -228,7 +228,10 @@ fn with_acls_no_stored_token_removes_a_machine() {
 
     let mut waiting = Container::at(own_address(), &[ACL, "-hcl=acl { tokens { agent_master = \"rescue\" } }"]);
     assert!(call(&waiting.consul().with_token("root"), "PUT", &join, 403).contains("agent_recovery"));
-    call(&waiting.consul().with_token("rescue"), "PUT", &join, 200);
+    let rescuer = waiting.consul().with_token("rescue");
+    assert_eq!(rescuer.request("PUT", "agent/token/agent_recovery", r#"{"Token":"second"}"#).status, 200);
+    call(&rescuer, "PUT", &join, 403);
+    call(&rescuer.with_token("second"), "PUT", &join, 200);
     waiting.daemon.log.until("node registered");
     call(&waiting.consul().with_token(&of_agents), "PUT", "agent/leave", 200);
     assert_eq!(waiting.daemon.exit_within(STOP_LIMIT).code(), Some(0));

@@ -22,7 +22,7 @@ pub mod api {
         }
     }
     pub mod http {
-        pub use crate::api::http::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION};
+        pub use crate::api::http::{ACKNOWLEDGED_BELOW, Route, SEEN, SEQUENCE, SESSION, routes};
     }
     pub mod outcome {
         pub use crate::api::outcome::{Effect, Outcome, Resolved};
@@ -38,11 +38,14 @@ pub mod api {
 }
 
 pub mod base {
+    pub mod health {
+        pub use crate::base::health::table::{CONDITIONS, Group};
+    }
     pub mod id {
         pub use crate::base::id::{CallId, ConnId, Index, ReplicaId, StreamId, Term};
     }
     pub mod metric {
-        pub use crate::base::metric::ALL;
+        pub use crate::base::metric::{ALL, Kind};
     }
     pub mod rng {
         pub use crate::base::rng::Rng;

@@ -135,7 +135,7 @@
 /// | `api/http/routes/x.rs` | HTTP handlers and JSON shapes | `api/http/routes/table.rs`: a row per route |
 ///
 /// Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
-/// `tests/rights.txt`, holdfast-rights(7) and holdfast-http(7). A missing row, field, arm, sample or line fails the
+/// `tests/rights.txt`, from which holdfast-routes(7) is generated. A missing row, field, arm, sample or line fails the
 /// build or a test. These steps need tests of your own:
 ///
 /// - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
@@ -168,8 +168,8 @@
 /// | `edge/consul/settings/table.rs` | a `switch` row, which takes the value from Consul's files at a join or a start |
 ///
 /// For `holdfastd agent`, `edge/consul/settings/process.rs` takes Consul's numbers and durations. A key that must be
-/// equal on all servers belongs in `server/peers/rules.rs`. A test fails until holdfastd.toml(5) and the sample in
-/// `packaging/` have the key, but its effect needs a test of your own.
+/// equal on all servers belongs in `server/peers/rules.rs`. A test fails until holdfastd.toml(5) is generated again and
+/// the sample in `packaging/` has the key, but its effect needs a test of your own.
 ///
 /// # Why the source is divided this way
 ///

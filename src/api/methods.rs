@@ -1,7 +1,7 @@
 //! The server's method table: the handler, permission, audit fields and other properties of every method.
 //!
 //! The rows are in the order of the declarations in [`crate::wire::methods`], or the table fails to compile. Handlers check
-//! permissions themselves; tests hold them, and holdfast-rights(7), to the permission in their row.
+//! permissions themselves; tests hold them to the permission in their row.
 
 use std::any::TypeId;
 use std::sync::LazyLock;

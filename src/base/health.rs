@@ -1,5 +1,7 @@
 //! Health conditions: the reasons why a server does not do all of its job.
 
+pub(crate) mod table;
+
 /// Name of the condition of a process that has not been able to serve yet.
 pub(crate) const STARTING: &str = "starting";
 /// Name of the condition of a process whose audit log loses lines or cannot be written.
@@ -21,7 +23,7 @@ pub(crate) enum Severity {
 /// One thing that is wrong with a server now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
-    /// Stable name in snake case, used as a metric label and as a heading in the manual.
+    /// Stable name in snake case, which is a metric label, and has a row in [`table::CONDITIONS`].
     pub(crate) name: &'static str,
     pub(crate) severity: Severity,
     /// Description of what is wrong, without a final period. It may be shown to callers without a token.

@@ -25,9 +25,9 @@ pub struct Metric {
     /// Type of the metric.
     pub kind: Kind,
     /// The name of its label, where it has one. The names of several labels, and their texts, are joined by commas.
-    pub(crate) label: Option<&'static str>,
-    /// Help text: what the metric measures, and its unit.
-    pub(crate) help: &'static str,
+    pub label: Option<&'static str>,
+    /// Help text for Prometheus and holdfast-metrics(7), which makes sense alone.
+    pub help: &'static str,
 }
 
 impl Metric {
@@ -57,25 +57,23 @@ macro_rules! metrics {
 
 metrics! {
     RpcAcceptConn: Counter "holdfast.rpc.accept_conn" "holdfast_rpc_connections_accepted_total" None,
-        "Connections admitted on the RPC port; of those from a balancer, once it has named the client.";
+        "RPC connections accepted.";
     RpcRejectConn: Counter "holdfast.rpc.reject_conn" "holdfast_rpc_connections_rejected_total" None,
-        "Connections refused on the RPC port because their address, or the name in their certificate at that address, \
-         has as many as limits.rpc_max_conns_per_client lets it have; or because too many of a balancer's \
-         have named no client.";
+        "RPC connections refused because a client or load balancer had reached its connection limit.";
     RpcRaftHandoff: Counter "holdfast.rpc.raft_handoff" "holdfast_rpc_raft_handoffs_total" None,
-        "Connections that spoke raft's first byte.";
+        "Connections that began with Raft's first byte.";
     RpcRequest: Counter "holdfast.rpc.request" "holdfast_rpc_requests_total" None,
         "Calls served, whatever their result.";
     RpcRequestError: Counter "holdfast.rpc.request_error" "holdfast_rpc_request_errors_total" None,
-        "Calls that could not be read or named no method; their stream was closed.";
+        "Calls that were undecodable or named no known method.";
     RpcQuery: Counter "holdfast.rpc.query" "holdfast_rpc_queries_total" None,
-        "Runs of reads, each run of a blocking query too.";
+        "Reads executed, counting each run of a blocking query.";
     RpcQueryShared: Counter "holdfast.rpc.query_shared" "holdfast_rpc_queries_shared_total" None,
         "Queries answered with the result of an identical query.";
     RpcCrossRegion: Counter "holdfast.rpc.cross-region" "holdfast_rpc_cross_region_requests_total" Some("region"),
         "Calls passed on to another region.";
     Forwarded: Counter "holdfast.forward.calls" "holdfast_forwarded_calls_total" Some("outcome"),
-        "Calls passed on to another server, by how that ended: ok, error, unsent, lost, timeout.";
+        "Calls forwarded to a server: ok, error, unsent, lost or timeout.";
     Migrations: Counter "holdfast.conn_migration.attempted" "holdfast_conn_migrations_total" None,
         "Attempts to move an event stream, a blocking query or a node's session to another server.";
     MigrationsDone: Counter "holdfast.conn_migration.success" "holdfast_conn_migrations_done_total" None,
@@ -85,10 +83,10 @@ metrics! {
     MigrationsLost: Counter "holdfast.conn_migration.error_fatal" "holdfast_conn_migrations_failed_total" None,
         "Moves that were given up with an error for the client.";
     MigrationTime: Histogram "holdfast.conn_migration.attempted.latency" "holdfast_conn_migration_duration_seconds" Some("outcome"),
-        "From the start of a move until another server took over, or the client got an error: success, failure.";
+        "Duration of moves to another server: success or failure.";
     MigrationSize: Histogram "holdfast.conn_migration.transfer_response.message_size"
         "holdfast_conn_migration_message_size_bytes" Some("kind"),
-        "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
+        "Size of moved requests: stream, query or node_session.";
     RelayStaleLookups: Counter "holdfast.relay.stale_lookups" "holdfast_relay_stale_lookups_total" Some("outcome"),
         "Lookups of services that the servers did not answer in time, by what they got: stale, cached, failed.";
     DnsAnswers: Counter "holdfast.dns.answers" "holdfast_dns_answers_total" Some("outcome"),
@@ -107,53 +105,50 @@ metrics! {
     RelayProbes: Counter "holdfast.relay.probes" "holdfast_relay_probes_total" Some("outcome"),
         "Probes of the checks on this machine, by result: passed, failed.";
     ForwardRetry: Counter "holdfast.forward.retry" "holdfast_forwarded_calls_retried_total" None,
-        "Calls passed on once more, or served here after all, since the first try surely changed nothing.";
+        "Calls retried because the first attempt certainly changed nothing.";
     OutcomeUnknown: Counter "holdfast.forward.outcome_unknown" "holdfast_forwarded_writes_unknown_total" None,
-        "Writes passed on to a leader that was lost before it answered: they may or may not have happened.";
+        "Forwarded writes whose leader was lost before it answered.";
     Stamped: Counter "holdfast.session.stamped" "holdfast_session_stamped_total" None,
-        "Writes without a place in a session that this server gave one in its own.";
+        "Writes that arrived without a client session, and that this server numbered in its own session.";
     SessionRepeats: Counter "holdfast.session.repeats" "holdfast_session_repeats_total" None,
-        "Writes that were applied before and were answered again from their session.";
+        "Repeated writes that got their stored answer.";
     Sessions: Gauge "holdfast.session.open" "holdfast_sessions" None,
-        "Sessions, of clients and of servers.";
+        "Client sessions, including the servers' own.";
     SessionAnswerBytes: Gauge "holdfast.session.answer_bytes" "holdfast_session_answer_bytes" None,
         "Size of the answers that are kept for sessions until they are acknowledged.";
     SessionsExpired: Counter "holdfast.session.expired" "holdfast_sessions_expired_total" None,
-        "Sessions whose time was over, counted by the leader that ended them.";
+        "Client sessions that this server ended for lack of renewal.";
     Holds: Counter "holdfast.forward.holds" "holdfast_holds_total" None,
         "Times that a request was made to wait for a leader.";
     PoolOpen: Gauge "holdfast.pool.open" "holdfast_pool_connections" None,
-        "Connections to other servers that calls are passed on over.";
+        "Pooled connections, over which calls are forwarded to other servers.";
     PoolIdle: Gauge "holdfast.pool.idle" "holdfast_pool_connections_idle" None,
-        "Those of them that no call uses.";
+        "Pooled connections that no call uses.";
     PoolWaiting: Gauge "holdfast.pool.waiting" "holdfast_pool_waiting_calls" None,
-        "Calls and streams that wait for such a connection.";
+        "Calls and streams that wait for a pooled connection.";
     PoolDial: Counter "holdfast.pool.dial" "holdfast_pool_dials_total" None,
-        "Dials of other servers for calls.";
+        "Attempts to open a pooled connection.";
     PoolCheck: Counter "holdfast.pool.check" "holdfast_pool_checks_total" None,
-        "Looks at a kept connection to another server before something was sent over it.";
+        "Checks of a pooled connection before its use.";
     PoolCheckDead: Counter "holdfast.pool.check_dead" "holdfast_pool_checks_failed_total" None,
-        "Those that found it dead, so that another one was used.";
+        "Checks that found a pooled connection dead.";
     PoolRetry: Counter "holdfast.pool.retry" "holdfast_pool_retries_total" None,
-        "Calls tried again because the connection they had was lost, where that surely did no harm.";
+        "Calls safely repeated after their connection was lost.";
     PoolFresh: Counter "holdfast.pool.fresh" "holdfast_pool_fresh_total" None,
         "Calls that were lost twice and went over a connection dialled after that.";
     PoolDiscard: Counter "holdfast.pool.discard" "holdfast_pool_discards_total" Some("reason"),
-        "Connections to other servers that were not used any more, by the reason.";
+        "Connections removed from the pool.";
     StreamingRequest: Counter "holdfast.streaming_rpc.request" "holdfast_streaming_rpc_requests_total" None,
-        "Streaming calls whose handler ran.";
+        "Streaming calls served.";
     StreamingRequestError: Counter "holdfast.streaming_rpc.request_error"
         "holdfast_streaming_rpc_request_errors_total" None,
         "Streaming calls that could not be read or named no method.";
     HttpAcceptConn: Counter "holdfast.http.accept_conn" "holdfast_http_connections_accepted_total" None,
-        "Connections admitted on the HTTP port; of those from a balancer, once it has named the client.";
+        "HTTP connections accepted.";
     HttpRejectConn: Counter "holdfast.http.reject_conn" "holdfast_http_connections_rejected_total" None,
-        "Connections refused on the HTTP port because their address, or the name in their certificate at that address, \
-         has as many as limits.http_max_conns_per_client lets it have; or because too many of a balancer's \
-         have named no client.";
+        "HTTP connections refused because a client or load balancer had reached its connection limit.";
     ProxyReject: Counter "holdfast.proxy.reject" "holdfast_proxy_headers_rejected_total" None,
-        "Connections from a source in listen.proxy_protocol_from, to either port, that were closed because their \
-         PROXY header was missing, wrong or late.";
+        "Connections closed for a missing, invalid or late PROXY header.";
     HttpRequest: Counter "holdfast.http.request" "holdfast_http_requests_total" None,
         "HTTP requests that could be read.";
     HttpAnswer: Counter "holdfast.http.answer" "holdfast_http_answers_total" Some("class"),
@@ -163,13 +158,13 @@ metrics! {
     HeartbeatInvalidate: Counter "holdfast.heartbeat.invalidate" "holdfast_heartbeats_missed_total" None,
         "Nodes marked down because no heartbeat came in time.";
     FullestNamespace: Gauge "holdfast.namespace.fullest" "holdfast_namespace_fullest_ratio" None,
-        "How much of its share of variables the fullest namespace has taken, 1 for all of it.";
+        "The fraction of its quota that the fullest namespace uses.";
     DataBytes: Gauge "holdfast.data.bytes" "holdfast_data_bytes" None,
         "Estimated memory of the stored data, in bytes.";
     DataSpace: Gauge "holdfast.data.room" "holdfast_data_room_bytes" None,
         "Memory that the data may take, in bytes: 3/8 of limits.memory at the member that has least.";
     DataFill: Gauge "holdfast.data.fill" "holdfast_data_fill_ratio" None,
-        "How much of its room in memory the data has taken, 1 for all of it.";
+        "The fraction of its allowed memory that the data takes.";
     LockGraces: Counter "holdfast.locks.graces" "holdfast_lock_graces_total" None,
         "Times that this server began to lead and gave all held locks their grace.";
     LocksExpired: Counter "holdfast.locks.expired" "holdfast_locks_expired_total" None,
@@ -177,7 +172,7 @@ metrics! {
     KvSessionsExpired: Counter "holdfast.kv.sessions.expired" "holdfast_kv_sessions_expired_total" None,
         "Consul sessions that this server ended because they were not renewed in time.";
     Refused: Counter "holdfast.rpc.refused" "holdfast_rpc_refusals_total" Some("reason"),
-        "Calls and streams that their caller was not allowed.";
+        "Calls and streams refused for lack of permission.";
     LogSuppressed: Counter "holdfast.log.suppressed" "holdfast_log_lines_suppressed_total" None,
         "Log lines left out by the rate limit of their cause.";
     LogLost: Gauge "holdfast.log.lost" "holdfast_log_lines_lost" None,
@@ -187,7 +182,7 @@ metrics! {
     AuditLost: Gauge "holdfast.audit.lost" "holdfast_audit_lines_lost" None,
         "Lines of the audit log that could not be written, or for which there was no room.";
     HandlerPanic: Counter "holdfast.handler.panic" "holdfast_handler_panics_total" None,
-        "Handlers that failed by a fault of ours; the caller got an error.";
+        "Handlers that crashed from a bug.";
     HandlerOverload: Counter "holdfast.handler.overload" "holdfast_handler_overloads_total" None,
         "Calls refused because the queue of the handler pool was full.";
     BudgetBytes: Gauge "holdfast.budget.bytes" "holdfast_budget_bytes" Some("part"),
@@ -199,35 +194,35 @@ metrics! {
     EventsDropped: Counter "holdfast.events.dropped" "holdfast_events_dropped_total" None,
         "Events that left the buffer to make room.";
     EventsGap: Counter "holdfast.events.gap" "holdfast_events_gaps_total" None,
-        "Gaps announced to subscribers that were too slow or asked for events no longer held.";
+        "Times that a subscriber was told that it had missed events.";
     SnapshotSaved: Counter "holdfast.snapshot.saved" "holdfast_snapshots_saved_total" None,
         "Snapshots given to operators.";
     SnapshotRestored: Counter "holdfast.snapshot.restored" "holdfast_snapshots_restored_total" None,
-        "Snapshots that took the place of the state, by this server as the leader.";
+        "Snapshots that this server restored as the leader.";
     BackupTaken: Counter "holdfast.backup.taken" "holdfast_backups_taken_total" None,
         "Backups taken, read back from disk and found good.";
     BackupFailed: Counter "holdfast.backup.failed" "holdfast_backup_failures_total" None,
-        "Times that a backup could not be taken, or the directory of backups could not be looked through.";
+        "Failures to take a backup snapshot or to examine the backup directory.";
     BackupAge: Gauge "holdfast.backup.age" "holdfast_backup_age_seconds" None,
-        "Seconds by the calendar since the newest good backup was taken; 0 without one.";
+        "Age of the newest good backup snapshot, or 0 if there is none.";
     BackupSize: Gauge "holdfast.backup.size" "holdfast_backup_size_bytes" None,
-        "Size of that backup, bytes; 0 without one.";
+        "Size of the newest good backup snapshot.";
     BackupKept: Gauge "holdfast.backup.kept" "holdfast_backups" None,
         "Good regular backups in the directory, as they were last read back.";
     BackupDamaged: Gauge "holdfast.backup.damaged" "holdfast_backups_damaged" None,
         "Damaged backups in the directory, as they were last read back.";
     Connections: Gauge "holdfast.connections" "holdfast_connections" Some("protocol"),
-        "Open connections by what they speak.";
+        "Open connections.";
     ConnectionsMax: Gauge "holdfast.connections_max" "holdfast_connections_max" None,
         "Connections that clients may have open, by limits.memory and the limit on open files.";
     Streams: Gauge "holdfast.streams" "holdfast_streams" None,
         "Open streams of multiplexed connections.";
     Calls: Gauge "holdfast.calls" "holdfast_calls_in_flight" None,
-        "Calls in hand, parked and held ones included.";
+        "Calls in progress, including calls that wait.";
     Parked: Gauge "holdfast.parked" "holdfast_parked_queries" None,
         "Blocking queries that wait for a change.";
     ParkedGroups: Gauge "holdfast.parked.groups" "holdfast_parked_query_groups" None,
-        "Different blocking queries among them.";
+        "Blocking queries that wait for a change, counting identical ones once.";
     Held: Gauge "holdfast.held" "holdfast_held_requests" None,
         "Requests that wait for a leader.";
     ForwardedInFlight: Gauge "holdfast.forwarded" "holdfast_forwarded_in_flight" None,
@@ -286,18 +281,17 @@ metrics! {
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,
         "Index of the last entry applied.";
     RaftTerm: Gauge "holdfast.raft.term" "holdfast_raft_term" None,
-        "The term.";
+        "The current term.";
     DiskFree: Gauge "holdfast.disk.free" "holdfast_disk_free_bytes" None,
-        "Bytes free on the disk of the data directory, as they were last looked at.";
+        "Free space on the data directory's disk.";
     DiskFloor: Gauge "holdfast.disk.min_free" "holdfast_disk_min_free_bytes" None,
-        "With fewer bytes free this server refuses writes: cluster.min_free_space plus the size of a snapshot.";
+        "Free space below which this server refuses writes, or 0 if that check is off.";
     WritesRefused: Gauge "holdfast.disk.writes_refused" "holdfast_disk_writes_refused" None,
-        "1 while this server refuses writes because its disk is short of room or, as the leader, because the disks of \
-         so many others are.";
+        "1 while this server refuses writes because it lacks disk space, or because a majority of the servers do.";
     LeaseAge: Gauge "holdfast.database.lease_age" "holdfast_database_lease_age_seconds" None,
-        "With the engine postgres: seconds since this server's lease was renewed; 0 where it has none.";
+        "Time since this server renewed its PostgreSQL lease, or 0 if the server has no lease.";
     DatabaseWrite: Gauge "holdfast.database.write" "holdfast_database_write_seconds" None,
-        "With the engine postgres: the slowest write of entries since this was read last, seconds.";
+        "Duration of the slowest write to PostgreSQL since the metrics were last requested.";
     RaftDiverged: Gauge "holdfast.raft.diverged" "holdfast_raft_diverged" None,
         "1 once this server's state was found to differ from that of the others.";
     Leader: Gauge "holdfast.raft.leader" "holdfast_raft_is_leader" None,
@@ -308,10 +302,10 @@ metrics! {
         "1 while a condition makes this server degraded, 2 while it makes it unavailable, 0 once it has ended.";
     CertificateExpiry: Gauge "holdfast.tls.certificate_expiry" "holdfast_tls_certificate_expiry_timestamp_seconds"
         Some("file"),
-        "When a certificate or CA ends, seconds since the Unix epoch.";
+        "Unix time at which a certificate or CA expires.";
     CertificateStart: Gauge "holdfast.tls.certificate_start" "holdfast_tls_certificate_start_timestamp_seconds"
         Some("file"),
-        "When a certificate or CA becomes valid, seconds since the Unix epoch.";
+        "Unix time at which a certificate or CA becomes valid.";
     ListsDue: Gauge "holdfast.tls.crl_next_update" "holdfast_tls_crl_next_update_timestamp_seconds" None,
         "When the first revocation list is due to be replaced, seconds since the Unix epoch; 0 without a list.";
     ReloadFailed: Gauge "holdfast.config.reload_failed" "holdfast_config_reload_failed" None,
@@ -319,11 +313,11 @@ metrics! {
     MemberHealthy: Gauge "holdfast.member.healthy" "holdfast_member_healthy" Some("member"),
         "On the leader: 1 for each member of the cluster that is healthy, 0 for each other one.";
     Resident: Gauge "holdfast.process.resident" "holdfast_process_resident_memory_bytes" None,
-        "Memory of the process, bytes.";
+        "Resident memory.";
     Descriptors: Gauge "holdfast.process.descriptors" "holdfast_process_open_fds" None,
         "Open file descriptors.";
     CallTime: Histogram "holdfast.rpc.call_time" "holdfast_rpc_call_duration_seconds" Some("class"),
-        "From a request's arrival to its answer, by class of method; time parked is not counted. Seconds.";
+        "Time to answer a call, without the wait of a blocking query.";
 }
 
 impl Id {

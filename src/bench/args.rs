@@ -164,6 +164,8 @@ pub(crate) enum BenchCommand {
     },
     /// Run writers and readers while something else kills or stops the leader, and report what they observe and whether
     /// acknowledged writes were lost
+    ///
+    /// A stale read, or a write that was lost or applied twice, gives exit status 1.
     Failover {
         /// Number of workers and duration of the run.
         #[command(flatten)]
@@ -175,6 +177,14 @@ pub(crate) enum BenchCommand {
     /// Test the consistency of a cluster during failures: record every call of writers, readers, watchers and lock
     /// holders, then check that all calls fit into one order, that each write was carried out exactly once, that no
     /// watcher missed a change and that no lock had two holders
+    ///
+    /// Give the addresses of all servers, and a token with read, write and destroy on bench/check/*. A violation, or
+    /// something that could not be checked, gives exit status 1. The command of --exec-fault finds the number of its
+    /// run in HOLDFAST_FAULT.
+    ///
+    /// A line of --history has process, key, kind, value, call_ns, return_ns and outcome (ok, fail or unknown), and
+    /// where they apply consistency, server, ttl_ns, fence, base, class, index, create_index, final, snapshot_ns and
+    /// new_cluster.
     Check {
         /// The workload, or a recorded history to check.
         #[command(flatten)]

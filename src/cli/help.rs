@@ -1,7 +1,9 @@
-//! Groups the commands in `holdfast --help`. clap has only one heading for subcommands, so the others are inserted into
-//! the text that it renders.
+//! Arranges the help. `holdfast --help` groups the commands; clap has only one heading for subcommands, so the others
+//! are inserted into the text that it renders.
+//!
+//! `--help` of a command fits one screen, because it leaves the details and the global options to `holdfast help`.
 
-use clap::CommandFactory;
+use clap::{Arg, ArgAction, CommandFactory};
 
 use crate::cli::args::Cli;
 
@@ -32,7 +34,24 @@ pub(super) fn grouped() -> clap::Command {
             text.insert_str(at, &format!("\n\n{heading}:"));
         }
     }
-    Cli::command().override_help(text)
+    let short = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).global(true).hide(true);
+    Cli::command()
+        .override_help(text)
+        .disable_help_flag(true)
+        .mut_args(|global| global.hide_short_help(true))
+        .arg(short)
+        .mut_subcommands(|sub| with_pointer(sub, "holdfast help"))
+}
+
+/// Ends the short help of a command, and of its subcommands, with the way to the long help.
+fn with_pointer(command: clap::Command, parent: &str) -> clap::Command {
+    let line = format!("{parent} {}", command.get_name());
+    let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let short = format!("{after}\n\nDetails and connection options: {line}");
+    command
+        .after_help(short.trim_start().to_owned())
+        .after_long_help(after)
+        .mut_subcommands(|sub| with_pointer(sub, &line))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! default, what a reload does with it ([`OnReload`]), the [`Halves`] of `holdfastd agent` that get it, and optionally
 //! its name in `/v1/agent/self`. `= table` includes the rows of another struct. A field with neither is no key.
 //!
-//! The manual page and the sample files are checked against the rows (`tests/library/docs.rs`).
+//! holdfastd.toml(5) is generated from the rows, and `tests/library/docs.rs` checks the sample files against them.
 
 mod definition;
 mod lookup;
@@ -79,24 +79,29 @@ table! {
         pub listen_http: SocketAddr = ("listen.http", Listen, Value("\"127.0.0.1:4646\""), Restart, Server);
         /// A second address of the RPC port, for the join lists of Consul's agents.
         pub(crate) listen_join: Option<SocketAddr> = ("listen.join", Listen, NONE, Restart, Server, "JoinAddress");
-        /// One address, or up to 16, for Consul's API.
+        /// One address, or up to 16, for Consul's API. An address that the machine lacks is served once it appears.
         pub listen_consul: Vec<SocketAddr> = ("listen.consul", Listens, NONE, Restart, Agent, "ConsulAddresses");
         /// One address, or up to 16, for Consul's API over TLS. It needs `consul.cert_file` and `consul.key_file`.
         pub(crate) listen_consul_https: Vec<SocketAddr> =
             ("listen.consul_https", Listens, NONE, Restart, Agent, "ConsulHTTPSAddresses");
         /// One address, or up to 16, for DNS over UDP and TCP.
         pub listen_dns: Vec<SocketAddr> = ("listen.dns", Listens, NONE, Restart, Agent, "DNSAddresses");
-        /// The load balancers whose connections begin with a PROXY header of version 2, which names the client.
+        /// The load balancers whose connections begin with a PROXY header of version 2, which names the client. They
+        /// cannot connect without one, so list no agents or servers.
         pub proxy_protocol_from: Vec<Network> =
             ("listen.proxy_protocol_from", Networks, Value("[]"), Applied, Server, "ProxyProtocolFrom");
         /// The origins whose web pages may use the HTTP port without a token, and further host names of the server.
+        /// Other origins cannot write or see replies, and other names get status 403 over loopback without TLS. Add the
+        /// name that a local proxy passes on.
         pub http_origins: Vec<TrustedOrigin> =
             ("listen.http_origins", Origins, Value("[]"), Restart, Both, "HTTPOrigins");
         /// Whether the HTTP port serves the web page at `/ui/`.
         pub ui: bool = ("listen.ui", Flag, ON, Restart, Server, "UI");
-        /// A Unix socket on which a relay serves RPC and HTTP.
+        /// A Unix socket on which a relay serves RPC and HTTP. It has mode 0666, and root and the relay's user need no
+        /// token there to command the relay, so no proxy may forward to it as one of them.
         pub listen_unix: Option<PathBuf> = ("listen.unix", Path, NONE, Restart, Agent);
-        /// The RPC address at which other servers and agents are told to reach this server.
+        /// The RPC address at which other servers and agents are told to reach this server. Set it behind NAT. A
+        /// wildcard becomes the address on the default route.
         pub advertise_rpc: Option<String> =
             ("advertise.rpc", Address, Words("the value of listen.rpc"), Restart, Server);
         /// The HTTP address that the server announces.
@@ -105,35 +110,42 @@ table! {
         /// How the servers agree on their log: by Raft, or through a PostgreSQL database.
         pub(crate) engine: String =
             ("cluster.engine", Choice(&["raft", "postgres"]), Value("\"raft\""), RestartOfTable, Server);
-        /// The number of servers that must meet to form a new cluster. Set the same value on all servers.
+        /// The number of servers that must meet to form a new cluster. Set the same value on all servers. It must be
+        /// more than half of `cluster.join`, and 0 needs `cluster.count_any`.
         pub bootstrap_expect: u64 = ("cluster.bootstrap_expect", Count(0, 7), Value("1"), RestartOfTable, Server);
-        /// Whether any servers that meet may form the cluster, whatever `cluster.join` names.
+        /// Whether any servers that meet may form the cluster, whatever `cluster.join` names. With twice as many as
+        /// expected, two clusters can form.
         pub(crate) counts_any: bool = ("cluster.count_any", Flag, OFF, Restart, Server, "CountAny");
         /// The servers that may join: those with the cluster's secret, those with the secret in `cluster.secret_file`,
-        /// or all.
+        /// or all. A server that joins can read everything, so `all` is refused with ACLs.
         pub(crate) admit: Admit =
             ("cluster.admit", Choice(&["secret", "file", "all"]), Value("\"secret\""), Restart, Server, "Admit");
-        /// The RPC addresses of the region's servers. One that answers is enough.
+        /// The RPC addresses of the region's servers. One that answers is enough. A name stands for all its addresses.
         pub join: Vec<String> = ("cluster.join", Addresses, Value("[]"), RestartOfTable, Server);
         /// The file with the cluster's secret, which a server needs to join.
         pub secret_file: Option<PathBuf> = ("cluster.secret_file", Path,
             Words("the systemd credential cluster.secret, if there is one"), RestartOfTable, Server);
-        /// The file with the key that encrypts the key ring and the cluster's secret on disk.
+        /// The file with the key that encrypts the key ring and the cluster's secret on disk. A key is a random word of
+        /// at least 32 characters, and the server cannot start without it. To change it, put the new key, or `none`, on
+        /// a line above it, restart, and remove the old one.
         pub wrapping_key_file: Option<PathBuf> = ("cluster.wrapping_key_file", Path,
             Words("the systemd credential cluster.wrapping_key, if there is one"), Restart, Server);
-        /// How long the leader may be silent before the others hold an election. Set the same value on all servers.
+        /// How long the leader may be silent before the others hold an election. Set the same value on all servers. Use
+        /// ten times the longest round trip.
         pub election_timeout: Duration = ("cluster.election_timeout", Span(millis(100), secs(60)),
             Value("\"500ms\""), RestartOfTable, Server, "ElectionTimeout");
         /// How long a server may be silent before it is removed, if the cluster can do without it. `0s` means never.
         pub dead_server_after: Duration = ("cluster.dead_server_after", Span(ZERO, YEAR),
             Value("\"72h\""), RestartOfTable, Server, "DeadServerAfter");
-        /// How long one sync may take before a server reports a stalled disk and stops leading.
+        /// How long one sync may take before a server reports a stalled disk and stops leading. After three times as
+        /// long, it exits with status 3.
         pub stalled_sync: Duration = ("cluster.stalled_sync", Span(millis(100), secs(3600)),
             Value("\"10s\""), RestartOfTable, Server, "StalledSync");
         /// The disk space to keep free, in addition to the space for a snapshot. 0 turns the check off.
         pub min_free_bytes: u64 =
             ("cluster.min_free_space", Size(0, 1024 * GIB), Value("\"64MiB\""), RestartOfTable, Server, "MinFreeBytes");
-        /// The number of log entries after which the servers compare their states. 0 turns the comparison off.
+        /// The number of log entries after which the servers compare their states. 0 turns the comparison off. A server
+        /// whose state differs stops serving.
         pub digest_entries: u64 = ("cluster.digest_entries", Count(0, 1_000_000_000),
             Value("100000"), RestartOfTable, Server, "DigestEntries");
         /// `None` for the engine raft.
@@ -167,7 +179,9 @@ table! {
         /// The largest size of a variable's names and values together.
         pub variables_max_bytes: usize = ("variables.max_size", Size(KIB, VARIABLE_BYTES_MAX as u64),
             Value("\"64KiB\""), Restart, Server, "VariablesMaxBytes");
-        /// The number of versions that are kept of each variable and key. 0 turns the history off, and erases it.
+        /// The number of versions that are kept of each variable and key. 0 turns the history off, and erases it. The
+        /// leader's value applies. The history takes at most an eighth of `limits.memory` and 256 MiB, and shrinks if
+        /// memory or disk space is short. The oldest versions of the largest namespace and directory go first.
         pub history_versions: u64 =
             ("variables.history_versions", Count(0, 100), Value("10"), Restart, Server, "VariablesHistoryVersions");
         /// How long a version is kept after it was replaced or deleted. `0s` turns the history off, and erases it.
@@ -179,9 +193,11 @@ table! {
         /// The namespace whose rules and quotas apply to Consul's keys, and whose services Consul's API and DNS show.
         pub consul_namespace: String =
             ("consul.namespace", Name, Value("\"default\""), Restart, Both, "ConsulNamespace");
-        /// Whether every caller of the Consul port counts as local, as in Consul.
+        /// Whether every caller of the Consul port counts as local, as in Consul. Without ACLs, every caller may then
+        /// do what otherwise needs loopback. Set it on the servers too.
         pub(crate) is_open: bool = ("consul.open", Flag, OFF, Restart, Both, "ConsulOpen");
-        /// Whether Consul's routes deny or allow what no rule covers, also for callers without a token.
+        /// Whether Consul's routes deny or allow what no rule covers, also for callers without a token. Variables stay
+        /// closed.
         pub(crate) default_policy: DefaultPolicy = ("consul.default_policy", Choice(&["deny", "allow"]),
             Value("\"deny\""), Restart, Both, "ConsulDefaultPolicy");
         /// Whether earlier values of Consul's keys are kept, within the limits of `variables.history_*`. `false` erases them.
@@ -216,16 +232,19 @@ table! {
         pub recursion: RecursionOptions = table;
         /// The file with the token that DNS uses to read services.
         pub dns_token_file: Option<PathBuf> = ("dns.token_file", Path, NONE, Applied, Agent, "DNSTokenFile");
-        /// The file with the token that local callers of the Consul port get if they send none.
+        /// The file with the token that local callers of the Consul port get if they send none. Every local program,
+        /// including a proxy, then has its permissions.
         pub consul_token_file: Option<PathBuf> = ("consul.token_file", Path, NONE, Applied, Agent, "ConsulTokenFile");
         /// Whether only the local callers of `listen.consul_https` get the token of `consul.token_file`.
         pub(crate) token_only_for_https: bool =
             ("consul.token_only_for_https", Flag, OFF, Restart, Agent, "ConsulTokenOnlyForHTTPS");
         pub(crate) consul_tls: ConsulTls = table;
         /// The networks whose callers count as local at the Consul port. They may register services, and get its token.
+        /// List only networks whose addresses no other machine can use.
         pub(crate) local_networks: Vec<Network> =
             ("consul.local_networks", Networks, Value("[]"), Restart, Agent, "ConsulLocalNetworks");
-        /// The largest value of a Consul key, and the largest body of a transaction.
+        /// The largest value of a Consul key, and the largest body of a transaction. If raised, it may be at most half
+        /// of `rpc.max_message`. Set the same value on all servers and agents.
         pub consul_max_value_bytes: usize = ("consul.max_value_size", Size(512 * KIB, CONSUL_VALUE_BYTES_MAX as u64),
             Value("\"512KiB\""), Restart, Both, "ConsulMaxValueSize");
         /// The memory for past events. The server uses more to keep 20,000 events, but at most 1/32 of `limits.memory`.
@@ -240,13 +259,15 @@ table! {
         pub consul_max_conns_per_client: usize =
             ("limits.consul_max_conns_per_client", Conns, Value("1000"), Applied, Agent, "ConsulMaxConnsPerClient");
         pub(crate) quotas: Quotas = table;
-        /// The memory that the process plans to use. With 0, it takes the limit of the machine or its cgroup.
+        /// The memory that the process plans to use. With 0, it takes the limit of the machine or its cgroup. Less than
+        /// 64MiB counts as 64MiB.
         pub memory_bytes: usize = ("limits.memory", Size(0, 1024 * GIB), Value("0"), Restart, Both, "MemoryBytes");
         /// The keys about certificates.
         pub tls: TlsConfig = table;
         /// Whether clients need a token. A relay follows the setting of its servers.
         pub acl_enabled: bool = ("acl.enabled", Flag, OFF, Restart, Server);
-        /// The file with the secret of a management token, which the leader creates unless it exists.
+        /// The file with the secret of a management token, which the leader creates unless it exists. A changed secret
+        /// adds a token, and the old one stays valid.
         pub(crate) initial_token_file: Option<PathBuf> =
             ("acl.initial_token_file", Path, NONE, Restart, Server, "InitialTokenFile");
         /// The longest lifetime of a new token that expires.
@@ -270,7 +291,8 @@ table! {
         /// How long a new leader waits for each node's first heartbeat.
         pub heartbeat_failover_ttl: Duration =
             ("heartbeat.failover_ttl", Span(millis(100), DAY), Value("\"300s\""), RestartOfTable, Server);
-        /// How long a node may be down before the leader removes it with its instances. `0s` means never.
+        /// How long a node may be down before the leader removes it with its instances. `0s` means never. Drained nodes
+        /// stay, and ephemeral agents are revoked after the same time. The package sets 72h.
         pub heartbeat_purge_after: Duration =
             ("heartbeat.purge_after", Span(ZERO, YEAR), Value("\"0s\""), Restart, Server);
         /// `None` for a server.
@@ -282,14 +304,15 @@ table! {
         pub audit_file: Option<PathBuf> = ("audit.file", Path, NONE, Restart, Server);
         /// Whether the process bounds the audit log by deleting its oldest lines. With `audit.enforce`, it never does.
         pub(crate) rotates_audit: bool = ("audit.rotate", Flag, ON, Restart, Server, "AuditRotate");
-        /// Whether a server runs a write, or a call that hands out secrets, only after its audit line is on disk.
+        /// Whether a server runs a write, or a call that hands out secrets, only after its audit line is on disk. Set
+        /// it on every server.
         pub(crate) enforces_audit: bool = ("audit.enforce", Flag, OFF, Restart, Server, "AuditEnforce");
         /// How often each server takes a backup: at least `1s`, or `0s` for never.
         pub backup_every: Duration =
             ("backup.every", Span(ZERO, YEAR), Value("\"0s\""), Applied, Server, "BackupEvery");
         /// How many good backups are kept.
         pub backup_keep: usize = ("backup.keep", Count(1, 1000), Value("7"), Applied, Server, "BackupKeep");
-        /// The directory for the backups.
+        /// The directory for the backups. The server creates it, but not its parents.
         pub backup_dir: Option<PathBuf> =
             ("backup.dir", Path, Words("the directory backups in data_dir"), Restart, Server, "BackupDir");
 
@@ -314,7 +337,8 @@ table! {
     /// `[cluster.postgres]`
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct PostgresConfig {
-        /// The database, in libpq's form: `postgres://USER@HOST:PORT/DATABASE`.
+        /// The database, in libpq's form: `postgres://USER@HOST:PORT/DATABASE`. Percent-encode `/` and `@` in a
+        /// password.
         pub(crate) url: Option<Url> = ("cluster.postgres.url", Kind::Url,
             Words("the systemd credential postgres.url, if there is one"), RestartOfTable, Server);
         /// The schema of the tables. Clusters that share a database need separate schemas.
@@ -337,7 +361,8 @@ table! {
         /// How long DNS waits for the reply of a recursor.
         pub timeout: Duration = ("dns.recursor_timeout", Span(*TIMEOUTS.start(), *TIMEOUTS.end()),
             Value("\"2s\""), Applied, Agent, "DNSRecursorTimeout");
-        /// The clients whose questions outside the zone go to the recursors. DNS refuses those of all others.
+        /// The clients whose questions outside the zone go to the recursors. DNS refuses those of all others. A list
+        /// replaces the whole default. Set it if outsiders can have a private address, as behind a load balancer.
         pub forward_for: Option<Vec<Network>> = ("dns.forward_for", Networks,
             Words("loopback and private networks, without the gateways"), Applied, Agent, "DNSForwardFor");
     }
@@ -361,7 +386,7 @@ table! {
     /// The limits on the shared resources that one namespace or one client address may use. The default has no limits.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub(crate) struct Quotas {
-        /// How many variables one namespace may have. 0 means no limit.
+        /// How many variables one namespace may have. 0 means no limit. Consul's keys count in `consul.namespace`.
         pub(crate) variables: u64 = ("limits.variables_per_namespace", Count(0, 1_000_000_000),
             Value("1000000"), Restart, Server, "VariablesPerNamespace");
         /// The total size of the variables in one namespace, with their paths and items as stored. 0 means no limit.
@@ -381,7 +406,8 @@ table! {
         pub rpc: bool = ("tls.rpc", Flag, OFF, Applied, Server);
         /// Whether the HTTP port accepts only TLS.
         pub http: bool = ("tls.http", Flag, OFF, Applied, Server);
-        /// The CAs that verify peers, in PEM.
+        /// The CAs that verify peers, in PEM. Keys must be RSA with 2048 to 8192 bits, ECDSA on P-256 or P-384, or
+        /// Ed25519. With this key, a relay uses TLS to its servers.
         pub(crate) ca_file: Option<PathBuf> = ("tls.ca_file", Path, NONE, Applied, Server);
         /// The process's certificate in PEM, followed by any intermediate ones.
         pub(crate) cert_file: Option<PathBuf> = ("tls.cert_file", Path, NONE, Applied, Server);
@@ -392,17 +418,19 @@ table! {
             ("tls.verify_server_hostname", Flag, Words("the value of tls.rpc"), Applied, Server);
         /// Whether the RPC port also accepts connections without TLS, while a fleet moves to TLS or back.
         pub(crate) rpc_upgrade_mode: bool = ("tls.rpc_upgrade_mode", Flag, OFF, Applied, Server);
-        /// The certificate revocation lists, in PEM.
+        /// The certificate revocation lists, in PEM. Every CA needs one, of version 2, except a root whose intermediate
+        /// CA is in `tls.ca_file`.
         pub(crate) crl_file: Option<PathBuf> = ("tls.crl_file", Path, NONE, Applied, Server, "CRLFile");
         /// Whether HTTPS clients need a certificate.
         pub(crate) verify_https_client: bool =
             ("tls.verify_https_client", Flag, OFF, Applied, Server, "VerifyHTTPSClient");
-        /// The certificate names of the relays that may tell the servers who their clients are.
+        /// The certificate names of the relays that may tell the servers who their clients are. It takes up to 256, and
+        /// needs `tls.rpc`.
         pub(crate) trusted_relays: Vec<String> =
             ("tls.trusted_relays", Names, Value("[]"), Applied, Server, "TrustedRelays");
         pub(crate) https: HttpsConfig = table;
         /// The directory with the key and certificates from `holdfast init` or `holdfast join`, which the process
-        /// renews.
+        /// renews. `tls.ca_file`, `tls.cert_file` and `tls.key_file` must name its files.
         pub enrolment_dir: Option<PathBuf> = ("enrolment.dir", Path, NONE, Refused, Server, "EnrolmentDir");
         /// The certificate that a relay presents to servers, in PEM. It needs `tls.ca_file`.
         pub(crate) relay_cert_file: Option<PathBuf> =
@@ -423,6 +451,7 @@ table! {
         /// Up to 24 further host names and IP addresses for the certificate of an enrolled server with `tls.http`.
         pub(crate) names: Vec<String> = ("tls.http_names", Names, Value("[]"), Applied, Server, "HTTPNames");
         /// A second certificate for HTTPS, as from a public CA, in PEM. Clients that ask for one of its names get it.
+        /// The server reads it and its key every two seconds, and keeps the last good pair.
         pub(crate) cert_file: Option<PathBuf> = ("tls.http_cert_file", Path, NONE, Applied, Server, "HTTPCertFile");
         /// The private key of `tls.http_cert_file`, in PEM.
         pub(crate) key_file: Option<PathBuf> = ("tls.http_key_file", Path, NONE, Applied, Server, "HTTPKeyFile");
@@ -467,22 +496,26 @@ table! {
         pub(crate) class: String = ("node.class", Name, NONE, Applied, Agent);
         /// The node's pool: letters, digits, hyphens and underscores.
         pub(crate) pool: String = ("node.pool", Name, Value("\"default\""), Restart, Agent);
-        /// The node's metadata of that name. A node has at most 64 values.
+        /// The node's metadata of that name: at most 64 values of up to 1,024 bytes.
         pub(crate) meta: BTreeMap<String, String> = ("node.meta.*", Text, NONE, Applied, Agent);
         /// With ACLs, the file with the token that publishes the node's services.
         pub(crate) token_file: Option<PathBuf> = ("node.token_file", Path, NONE, Applied, Agent);
         /// The file with an introduction token for the node's registration.
         pub(crate) intro_token_file: Option<PathBuf> = ("node.intro_token_file", Path, NONE, Applied, Agent);
         /// A directory with further services: one in each TOML file, and any number in Consul's JSON and HCL files.
+        /// Files whose names begin with `.`, `#` or `~` are ignored.
         pub(crate) services_dir: Option<PathBuf> = ("node.services_dir", Path, NONE, Applied, Agent);
-        /// Whether the checks in the node's files may run commands. If not, such a check is always critical.
+        /// Whether the checks in the node's files may run commands. If not, such a check is always critical. If so,
+        /// whoever can change these files or commands can act as the agent.
         pub(crate) allows_commands: bool = ("node.allow_commands", Flag, OFF, Applied, Agent);
         /// The user who runs the commands of checks. Only an agent that runs as root can change to another user.
         pub(crate) command_user: Option<String> =
             ("node.command_user", Name, Words("the agent's own user"), Applied, Agent);
-        /// The services that the node publishes, each under `[[node.service]]`.
+        /// Up to 4,096 services that the node publishes, each under `[[node.service]]`. Any two must differ in
+        /// namespace, name, address or port.
         pub(crate) services: Vec<Definition> = ("node.service", Services, NONE, Applied, Agent);
-        /// The checks of the machine itself, each under `[[node.check]]`. They count for all its services.
+        /// Up to 16 checks of the machine itself, each with a name under `[[node.check]]`. They count for all its
+        /// services.
         pub(crate) checks: Vec<CheckDefinition> = ("node.check", Services, NONE, Applied, Agent);
 
         /// The reason why no command may run, if every user can change the main configuration.

@@ -1,33 +1,19 @@
-//! Manual pages and the sample file against the code: options, keys of the configuration, metrics, the protocol of
-//! sessions.
+//! The written pages, the sample files and the alerts against the code. `references` has the generated pages.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
+use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
 
-use holdfast::internal::api::{http, method, session as bounds};
-use holdfast::internal::base::time::format_duration;
-use holdfast::internal::config::keys::{KEYS, Key, Kind, Unsupported, WhenUnset};
+use holdfast::internal::api::{http, session as bounds};
+use holdfast::internal::config::keys::{KEYS, Kind};
 use holdfast::internal::config::{Config, Overrides};
-use holdfast::internal::server::calls::sessions::OWN_TTL;
 use holdfast::internal::state::session as limits;
-use holdfast::internal::wire::rpc::{ReplyHead, decode_request_head};
-use holdfast::wire::body::query::{
-    CALLER, CONSISTENT, HOP, QueryMeta, QueryOptions, WriteMeta, WriteRequest, route_fields,
-};
-use holdfast::wire::body::session::{
-    KEY_BYTES, MAX_NAME_BYTES, SEEN, STAMP, SessionKey, SessionListReply, SessionOpenRequest, SessionOutcomeReply,
-    SessionOutcomeRequest, SessionReply, SessionRequest, SessionStub, WriteStamp,
-};
-use holdfast::wire::body::var::VariablesApplyRequest;
+use holdfast::internal::wire::rpc::ReplyHead;
+use holdfast::wire::body::query::{CALLER, CONSISTENT, HOP};
+use holdfast::wire::body::session::{KEY_BYTES, SEEN, STAMP, WriteStamp};
 use holdfast::wire::class::Class;
 use holdfast::wire::msgpack::{Decoder, Msg};
 
-fn read(path: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
-}
+use crate::docs_pages::read;
 
 fn parse(text: &str) -> Config {
     match Config::parse("sample", text, &Overrides::default(), "host1") {
@@ -55,96 +41,11 @@ fn the_manual_has_the_options_of_the_program() {
     assert_eq!(options_of_the_manual(), options);
 }
 
-/// What the manual page says of each key: the type, and the text up to the next item.
-fn items() -> BTreeMap<String, (String, String)> {
-    let page = read("man/holdfastd.toml.5");
-    let mut items = BTreeMap::new();
-    let mut current: Option<String> = None;
-    for line in page.lines() {
-        if let Some(item) = line.strip_prefix(".It Cm ") {
-            let (name, kind) = item.split_once(" Ar ").unwrap();
-            let twice = items.insert(name.to_owned(), (kind.to_owned(), String::new()));
-            assert!(twice.is_none(), "{name} stands twice");
-            current = Some(name.to_owned());
-        } else if line.starts_with(".It") || line.starts_with(".El") || line.starts_with(".Sh") {
-            current = None;
-        } else if let Some((_, text)) = current.as_ref().and_then(|name| items.get_mut(name)) {
-            text.push_str(line);
-            text.push('\n');
-        }
-    }
-    items
-}
-
-/// The name as the page writes it, where any name will do.
-fn page_name(key: &Key) -> String {
-    key.name.replace('*', "NAME")
-}
-
-// R6.25: every key of the manual is accepted and every accepted key is in the manual.
 #[test]
-fn the_manual_has_the_keys_of_the_parser() {
-    let on_page: Vec<String> = items().into_keys().collect();
-    let mut known: Vec<String> = KEYS.iter().map(page_name).collect();
-    known.sort();
-    assert_eq!(on_page, known);
-}
-
-#[test]
-fn the_manual_has_their_types_bounds_and_defaults() {
-    let items = items();
-    for key in KEYS.iter() {
-        let (kind, text) = &items[&page_name(key)];
-        assert_eq!(kind, key.kind.name(), "{}", key.name);
-        let default = match key.default {
-            WhenUnset::Value(value) => format!("Default:\n.Ql {} .\n", value.replace('"', "\\(dq")),
-            WhenUnset::Words(words) => format!("Default: {words}.\n"),
-        };
-        assert!(text.ends_with(&default), "{}: {text}", key.name);
-        if let Some(bounds) = key.kind.bounds() {
-            assert!(text.contains(&format!("\nFrom {bounds}.\n")), "{}: {text}", key.name);
-        }
-        // One that some builds lack is in the packages, and the page says so of it, or of its table.
-        let may_lack = key.name == "cluster.engine";
-        assert_eq!(text.contains("not in this build"), may_lack, "{}", key.name);
-        assert!(may_lack || key.is_of_database() || key.unsupported() == Unsupported::No, "{}", key.name);
-    }
-}
-
-#[test]
-fn the_examples_of_the_manual_are_accepted() {
-    let page = read("man/holdfastd.toml.5");
-    let section = page.split(".Sh EXAMPLES\n").nth(1).unwrap().split(".Sh ").next().unwrap();
-    let examples: Vec<&str> = section
-        .split(".Bd -literal -offset indent\n")
-        .skip(1)
-        .map(|rest| rest.split(".Ed\n").next().unwrap())
-        .collect();
-    assert_eq!(examples.len(), 4);
-    assert_eq!(parse(examples[0]).bootstrap_expect, 1);
-    let full = parse(examples[1]);
-    assert_eq!((full.name.as_str(), full.tls.rpc), ("hf1", true));
-    // The full one leaves out only what this build refuses; a table whose keys may have any name has one of them.
-    assert_eq!(parse(examples[2]).relay.map(|relay| relay.servers.len()), Some(2));
-    assert!(parse(examples[3]).tls.enrolment_dir.is_some());
-    for key in KEYS.iter().filter(|key| !key.is_of_database()) {
-        // Enrolment excludes other keys of the full example.
-        let of_server = if key.name == "enrolment.dir" { 3 } else { 1 };
-        let example = examples[if key.is_of_relays() { 2 } else { of_server }];
-        // An array of tables has a header of its own.
-        if key.kind == Kind::Services {
-            assert!(example.contains(&format!("[[{}]]\n", key.name)), "{}", key.name);
-            continue;
-        }
-        let (table, last) = key.name.rsplit_once('.').unwrap_or(("", key.name));
-        let last = last.trim_end_matches('*');
-        let of_table = if table.is_empty() {
-            example
-        } else {
-            example.split(&format!("[{table}]\n")).nth(1).unwrap().split("\n[").next().unwrap()
-        };
-        assert!(of_table.lines().any(|line| names(line, last)), "{}", key.name);
-    }
+fn the_examples_of_the_settings_are_accepted() {
+    let page = read("man/holdfastd.toml.5.md");
+    let examples = page.split("```toml\n").skip(1).map(|rest| parse(rest.split("```").next().unwrap()));
+    assert_eq!(examples.map(|config| config.relay.is_some()).collect::<Vec<_>>(), [false, true]);
 }
 
 /// Whether a line sets this key; any key where the name is empty.
@@ -220,20 +121,6 @@ fn relay_unit_always_restarts_within_twelve_seconds() {
     assert!(seconds(&["WatchdogSec", "TimeoutAbortSec", "RestartSec"]) <= 12);
 }
 
-#[test]
-fn every_metric_is_in_its_page_and_the_other_way_round() {
-    // R1.101
-    use holdfast::internal::base::metric::ALL;
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/man/holdfast-metrics.7")).expect("the page");
-    let mut named: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix(".It Ic ")).collect();
-    for (_, metric) in ALL {
-        assert!(named.contains(&metric.name), "{} is not in the page", metric.name);
-        assert!(page.contains(&format!(".Sy {} .", metric.prometheus)), "{} is not in the page", metric.prometheus);
-        named.retain(|name| *name != metric.name);
-    }
-    assert!(named.is_empty(), "in the page only: {named:?}");
-}
-
 /// Words of this text that are names of our metrics in Prometheus' form, without what a histogram adds to its own.
 fn metrics_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -299,26 +186,38 @@ fn the_pages_have_the_exit_statuses() {
         Exit::NotLocked,
         Exit::LockLost,
     ];
-    assert_eq!(statuses("man/holdfast.1"), of_client.iter().map(|exit| exit.status()).collect());
+    let page = read("man/holdfast.1.md");
+    let list = page.split("\nExit status:\n").nth(1).unwrap().lines();
+    let listed: Vec<u8> = list.map_while(|line| line.split_whitespace().next()?.parse().ok()).collect();
+    assert_eq!(listed, of_client.map(|exit| exit.status()));
 }
 
-const PROTOCOL: &str = "man/holdfast-protocol.7";
+const PROTOCOL: &str = "man/holdfast-protocol.7.md";
 
-/// What stands in the page between this heading and the next of its kind or higher.
-fn section(page: &str, heading: &str) -> String {
-    let rest = page.split(&format!("\n{heading}\n")).nth(1).unwrap_or_else(|| panic!("no {heading}"));
-    let ends = if heading.starts_with(".Ss") { &["\n.Sh ", "\n.Ss "][..] } else { &["\n.Sh "] };
-    let end = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
-    rest[..end].to_owned()
+/// Returns the spans of code in a text, each on one line.
+fn code_in(text: &str) -> Vec<String> {
+    text.split('`').skip(1).step_by(2).map(|code| code.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
 }
 
-/// The names of items of this kind.
-fn named(text: &str) -> BTreeSet<String> {
-    text.lines().filter_map(|line| line.strip_prefix(".It Cm ")).map(str::to_owned).collect()
+// R2.7, R2.13: client authors read of every class, and of no other.
+#[test]
+fn the_protocol_page_has_every_class_of_error() {
+    let page = read(PROTOCOL);
+    let section = page.split("\n## Classes of errors\n").nth(1).unwrap().split("\n## ").next().unwrap();
+    let mut named = BTreeSet::new();
+    for item in section.split("\n- ").skip(1) {
+        let code = code_in(item);
+        // Every text that the page quotes has the class that it stands under.
+        for quoted in &code[1..] {
+            assert_eq!(Class::of_text(quoted).word(), code[0], "{quoted}");
+        }
+        named.insert(code[0].clone());
+    }
+    assert_eq!(named, Class::ALL.iter().map(|class| class.word().to_owned()).collect());
 }
 
 /// The names of the fields that this is written with.
-fn fields(value: &impl Msg) -> BTreeSet<String> {
+fn fields(value: &impl Msg) -> Vec<String> {
     let bytes = value.to_bytes();
     let mut d = Decoder::new(&bytes);
     let len = d.map().unwrap().unwrap();
@@ -331,128 +230,30 @@ fn fields(value: &impl Msg) -> BTreeSet<String> {
         .collect()
 }
 
-// R2.7, R2.13: client authors read of every class, and of no other.
-#[test]
-fn the_protocol_page_has_every_class_of_error() {
-    let page = read(PROTOCOL);
-    let words: BTreeSet<String> = Class::ALL.iter().map(|class| class.word().to_owned()).collect();
-    let classes = section(&page, ".Sh CLASSES OF ERRORS");
-    assert_eq!(named(&classes), words);
-    // Every text that the page quotes has the class that it stands under.
-    for item in classes.split(".It Cm ").skip(1) {
-        let (word, text) = item.split_once('\n').unwrap();
-        let text = text.split(".El").next().unwrap();
-        for quoted in text.lines().filter_map(|line| line.strip_prefix(".Ql ")) {
-            let quoted = quoted.trim_end_matches([' ', ',', '.']);
-            assert_eq!(Class::of_text(quoted).word(), word, "{quoted}");
-        }
-    }
-}
-
 // R2.22, R2.23, R2.30
 #[test]
-fn the_protocol_page_has_every_field() {
-    let page = read(PROTOCOL);
-    let of_bodies: BTreeSet<String> =
-        [STAMP, "HoldfastResent", "HoldfastJSON", "HoldfastHoldLeft", SEEN, HOP, CALLER, CONSISTENT]
-            .map(str::to_owned)
-            .into();
-    assert_eq!(named(&section(&page, ".Ss Fields of a body")), of_bodies);
-    let mut of_head = fields(&ReplyHead::default());
-    of_head.retain(|name| name.starts_with("Holdfast"));
-    assert_eq!(named(&section(&page, ".Ss Fields of a reply's head")), of_head);
-    let stamp = section(&page, ".Sh SESSIONS");
-    assert_eq!(named(stamp.split(".El").next().unwrap()), fields(&WriteStamp::default()));
-
-    let mut everywhere = fields(&QueryOptions::default());
-    for common in [fields(&WriteRequest::default()), fields(&QueryMeta::default()), fields(&WriteMeta::default())] {
-        everywhere.extend(common);
-    }
-    let own = |fields: BTreeSet<String>| -> BTreeSet<String> { fields.difference(&everywhere).cloned().collect() };
-    let none = BTreeSet::new;
-    for (name, request, reply) in [
-        ("Open", fields(&SessionOpenRequest::default()), fields(&SessionReply::default())),
-        ("KeepAlive", fields(&SessionRequest::default()), fields(&SessionReply::default())),
-        ("Close", fields(&SessionRequest::default()), none()),
-        ("Outcome", fields(&SessionOutcomeRequest::default()), fields(&SessionOutcomeReply::default())),
-        ("List", none(), &fields(&SessionListReply::default()) | &fields(&SessionStub::default())),
-    ] {
-        assert!(method(&format!("Session.{name}")).is_ok());
-        let text = section(&page, &format!(".Ss Session.{name}"));
-        let (request_part, reply_part) = text.split_once("\nReply:\n").unwrap_or((text.as_str(), ""));
-        assert_eq!((named(request_part), named(reply_part)), (own(request), own(reply)), "{name}");
+fn the_protocol_pages_have_every_field_of_a_write_in_a_session() {
+    let (page, of_http) = (read(PROTOCOL), read("man/holdfast-http.7.md"));
+    let of_bodies = [STAMP, SEEN, HOP, CALLER, CONSISTENT].map(str::to_owned).to_vec();
+    for field in [of_bodies, fields(&ReplyHead::default()), fields(&WriteStamp::default())].concat() {
+        assert!(page.contains(&format!("`{field}`")), "{field}");
     }
     for header in [http::SESSION, http::SEQUENCE, http::ACKNOWLEDGED_BELOW, http::SEEN] {
-        assert!(section(&page, ".Ss Headers").contains(&format!(".It Li {header} : ")), "{header}");
+        assert!(of_http.contains(header), "{header}");
     }
-}
-
-/// A number with commas.
-fn grouped(number: usize) -> String {
-    let digits = number.to_string();
-    let parts: Vec<&str> = digits.as_bytes().rchunks(3).rev().map(|part| std::str::from_utf8(part).unwrap()).collect();
-    parts.join(",")
 }
 
 // R2.25, R2.26, R2.27
 #[test]
 fn the_protocol_page_has_the_bounds() {
-    let page = read(PROTOCOL);
-    let text = section(&page, ".Ss Limits of sessions");
-    for sentence in [
-        format!("{} sessions of clients;", grouped(limits::MAX_SESSIONS)),
-        format!("{} sessions for each server;", limits::MAX_SERVER_SESSIONS),
-        format!(
-            "{} kept answers in a session, or {} bytes",
-            grouped(limits::MAX_ANSWERS),
-            grouped(limits::MAX_ANSWER_BYTES)
-        ),
-        format!("{} bytes of kept answers in all sessions together", grouped(limits::MAX_ALL_ANSWER_BYTES)),
-        format!("keeps {} bytes.", grouped(limits::MIN_ANSWER_BYTES)),
-        format!("{MAX_NAME_BYTES} bytes of name."),
+    let page = read(PROTOCOL).replace('\n', " ").replace(',', "");
+    let (least, most, usual) = (bounds::MIN_TTL.as_secs(), bounds::MAX_TTL.as_secs(), bounds::DEFAULT_TTL.as_secs());
+    for words in [
+        format!("allows {} client sessions", limits::MAX_SESSIONS),
+        format!("up to {} answers or {} MiB", limits::MAX_ANSWERS, limits::MAX_ANSWER_BYTES >> 20),
+        format!("from {least} seconds to {} hours by default {usual} seconds", most / 3_600),
+        format!("The key has {KEY_BYTES} bytes"),
     ] {
-        assert!(text.contains(&sentence), "{sentence}");
+        assert!(page.contains(&words), "{words}");
     }
-    let words = |time: Duration| format_duration(time);
-    assert_eq!((words(bounds::MIN_TTL), words(bounds::MAX_TTL)), ("5s".to_owned(), words(Duration::from_secs(86_400))));
-    let seconds = |time: Duration| time.as_secs();
-    let ttl = format!(
-        "From {} s to {} h; 0 for {} s.",
-        seconds(bounds::MIN_TTL),
-        seconds(bounds::MAX_TTL) / 3_600,
-        seconds(bounds::DEFAULT_TTL)
-    );
-    assert!(section(&page, ".Ss Session.Open").contains(&ttl), "{ttl}");
-    assert!(section(&page, ".Sh SESSIONS").contains(&format!("gave: {KEY_BYTES} bytes.")));
-    let own = format!("with a TTL of {}\nseconds", seconds(OWN_TTL));
-    assert!(section(&page, ".Sh PLAIN WRITES").contains(&own), "{own}");
-}
-
-// R2.23: the bytes of the page are a request in a session.
-#[test]
-fn the_example_of_the_protocol_page_is_a_write_in_a_session() {
-    let page = read(PROTOCOL);
-    let examples = section(&page, ".Sh EXAMPLES");
-    let block = examples.rsplit(".Bd -literal -offset indent\n").next().unwrap().split(".Ed").next().unwrap();
-    // The explanations begin where every line has them, or nothing.
-    let bytes: Vec<u8> = block
-        .lines()
-        .flat_map(|line| line.get(..43.min(line.len())).unwrap().split_whitespace())
-        .map(|digits| u8::from_str_radix(digits, 16).unwrap())
-        .collect();
-    let mut d = Decoder::new(&bytes);
-    let head = decode_request_head(d.raw().unwrap()).unwrap();
-    assert_eq!((head.seq, head.service_method.as_str()), (7, "Variables.Apply"));
-    let body = d.raw().unwrap();
-    assert!(d.at_end());
-    let key = SessionKey((0..16).collect());
-    let stamp = WriteStamp { id: 1234, key, sequence: 5, acknowledged_below: 3 };
-    let fields = route_fields(body, 0).unwrap();
-    assert_eq!(fields.stamp.as_deref(), Some(&stamp));
-    let stamp_bytes = stamp.to_bytes();
-    assert!(body.windows(stamp_bytes.len()).any(|window| window == stamp_bytes));
-    let request = VariablesApplyRequest::from_bytes(body).unwrap();
-    let var = request.var.unwrap();
-    assert_eq!((request.op.as_str(), request.write.region.as_str(), var.path.as_str()), ("set", "global", "a"));
-    assert_eq!(var.items.unwrap(), BTreeMap::from([("k".to_owned(), "v".to_owned())]));
 }

@@ -45,7 +45,7 @@ fn headings(text: &str) -> Vec<&str> {
 }
 
 /// Returns the anchor that a code host gives to a heading.
-fn anchor(heading: &str) -> String {
+pub fn anchor(heading: &str) -> String {
     heading.to_lowercase().replace(' ', "-").chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
@@ -88,12 +88,12 @@ fn every_link_leads_to_a_file_and_a_heading() {
 }
 
 #[test]
-fn the_index_links_to_every_page_and_the_readme_to_every_guide() {
-    for (index, end) in [("man/README.md", ""), ("README.md", ".md")] {
-        let linked: Vec<PathBuf> = links(index).into_iter().map(|(file, _)| file).collect();
-        let is_missing = |page: &String| page != index && page.ends_with(end) && !linked.contains(&root().join(page));
-        assert_eq!(files("man").into_iter().filter(is_missing).collect::<Vec<_>>(), [""; 0], "{index}");
-    }
+fn the_index_links_to_every_page_and_the_readme_to_the_index() {
+    let linked = |index| links(index).into_iter().map(|(file, _)| file).collect::<Vec<PathBuf>>();
+    let (index, pages) = ("man/README.md", linked("man/README.md"));
+    let is_missing = |page: &String| page != index && !pages.contains(&root().join(page));
+    assert_eq!(files("man").into_iter().filter(is_missing).collect::<Vec<_>>(), [""; 0]);
+    assert!(linked("README.md").contains(&root().join(index)));
 }
 
 /// Returns a text on one line, with each reference in the form `"Section" in page(7)`, `SECTION in page(7)` or `page(7)`.

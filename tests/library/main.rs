@@ -14,6 +14,7 @@ mod docs_links;
 mod docs_pages;
 mod fuzz;
 mod layout;
+mod references;
 mod released_log;
 mod rules;
 mod run_queue;

@@ -45,8 +45,7 @@ use self::query::{Query, percent_decode};
 pub(crate) use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
 use self::reply::{Refusal, coded, empty_reply, error_reply, refusal, text_reply};
-#[cfg(test)]
-pub(crate) use self::router::Route;
+pub use self::router::Route;
 pub(crate) use self::router::Size;
 use self::router::{Parts, PlanResult};
 use self::routes::RouteRequest;
@@ -255,8 +254,7 @@ fn planned(request: &HttpRequest, info: &HttpInfo, cors: bool, reads_body: bool)
 }
 
 /// Returns the routes of Consul's port, or those of the ordinary one.
-#[cfg(test)]
-pub(crate) fn routes(of_consul: bool) -> Vec<&'static Route> {
+pub fn routes(of_consul: bool) -> Vec<&'static Route> {
     match of_consul {
         true => consul::routes::ROWS.iter().map(|row| &row.route).collect(),
         false => routes::table::ROWS.iter().map(|row| &row.route).collect(),

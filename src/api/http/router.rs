@@ -29,13 +29,14 @@ pub(super) type Parts<T> = SmallVec<T, 2>;
 
 /// The columns of a row, apart from its handler.
 #[derive(Debug)]
-pub(crate) struct Route {
+pub struct Route {
     /// The HTTP methods. `ANY` matches all, and is for paths that only redirect or refuse.
-    pub(crate) verbs: &'static [&'static str],
-    pub(crate) pattern: &'static str,
+    pub verbs: &'static [&'static str],
+    /// The path, with its wildcards.
+    pub pattern: &'static str,
     /// The route's own query parameters, then the lists that it shares with others. `!` marks one that it refuses.
     /// In a debug build, a handler that reads any other parameter panics.
-    pub(crate) parameters: &'static [&'static [&'static str]],
+    pub parameters: &'static [&'static [&'static str]],
     /// The permission for Consul's tokens, in the notation of `tests/rights.txt`. Empty on Nomad's port, where a route
     /// needs the permission of the method that it calls.
     #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.

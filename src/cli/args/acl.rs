@@ -11,6 +11,8 @@ use crate::base::time;
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum AclCommand {
     /// Create the first management token
+    ///
+    /// The command works only once. A given secret must be a UUID.
     #[command(after_help = "Example: holdfast acl bootstrap --json | jq -r .secret")]
     Bootstrap {
         /// File that contains the secret for the new token, or "-" for standard input [default: generate one]

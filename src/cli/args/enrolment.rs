@@ -196,9 +196,14 @@ pub(crate) enum JoinTokenCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum EnrolmentCommand {
     /// List the enrolled servers, agents and profiles
+    ///
+    /// The status no-token means that the holder's ACL token was deleted.
     #[command(visible_alias = "ls", after_help = "Example: holdfast enrolment list")]
     List,
     /// Shut out a machine, a profile or several agents at once
+    ///
+    /// Its ACL token and an agent's node are removed too. A server is first removed from the cluster, and the profiles
+    /// that were made on it end.
     #[command(after_help = "Example: holdfast enrolment revoke web3")]
     Revoke {
         /// Its ID, the start of that, or a name, which stands for all that have it; server:NAME, agent:NAME and
@@ -269,6 +274,9 @@ pub(crate) enum CaCommand {
     #[command(after_help = "Example: holdfast ca show > holdfast-ca.pem")]
     Show,
     /// Replace the CA; machines and profiles follow by themselves
+    ///
+    /// --compromised also revokes all join tokens, and names the machines and profiles that did not follow. If your
+    /// profile no longer works, run it as root on a server.
     #[command(after_help = "Example: holdfast ca rotate")]
     Rotate {
         /// Stop trusting the old CA as soon as the running machines have followed; the others must join again.
@@ -291,6 +299,8 @@ pub(crate) enum CaCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ProfileCommand {
     /// Make an administrator's profile for the caller, as root on a server
+    ///
+    /// The profile ends with that server's enrolment. An earlier profile is kept under a numbered name.
     #[command(after_help = "Example: sudo holdfast profile admin")]
     Admin {
         /// The directory that the server was set up in
@@ -348,6 +358,8 @@ pub(crate) enum ProfileCommand {
         servers: Vec<String>,
     },
     /// Get a new certificate and the servers' addresses for the profile in use, and store them
+    ///
+    /// The exit status is 3 if another attempt may succeed, and 1 if the profile is revoked.
     #[command(after_help = "Example: holdfast profile renew")]
     Renew,
 }

@@ -120,6 +120,8 @@ pub(crate) enum KvCommand {
         key: String,
     },
     /// Print keys with their values as JSON, in the format of "consul kv export"
+    ///
+    /// Keys that the token may not list are left out, and one that it may list but not read is an error.
     #[command(after_help = "Example: holdfast kv export vault/ > vault.json")]
     Export {
         /// Write to this file instead of standard output; only the owner can read it

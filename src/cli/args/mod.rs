@@ -1,5 +1,7 @@
-//! The definition of every command and flag of `holdfast`, with defaults and help. `man/holdfast.1` is checked against
-//! it.
+//! The definition of every command and flag of `holdfast`, with defaults and help.
+//!
+//! `--help` shows the first paragraph of a command's comment. `holdfast help COMMAND` and holdfast(1), which is
+//! generated from this definition, show all of it.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -160,33 +162,63 @@ impl Global {
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub(crate) enum Command {
     /// Show the servers, the leader, the nodes, and the services that are down
+    ///
+    /// The exit status is 1 if the server refuses a part of the status. Services never affect it.
     #[command(after_help = "Example: holdfast status --server hf2")]
     Status {
         #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]
         server: Option<String>,
     },
     /// Print the address of the server's web page, and open it in a browser
+    ///
+    /// With ACLs, the address signs one tab in, once and within ten minutes. --serve cannot reach servers that set
+    /// tls.verify_https_client.
     #[command(after_help = "Example: holdfast ui --serve")]
     Ui(UiArgs),
     /// Show, drain and remove nodes, the machines of the fleet
     #[command(subcommand)]
     Node(NodeCommand),
     /// Show services and the health of their instances
+    ///
+    /// A healthy instance has the status passing or warning. An unhealthy one is failing, maintenance, node-down,
+    /// unconfirmed or draining.
     #[command(subcommand)]
     Service(ServiceCommand),
     /// Read, write and lock variables; see who changed one, and undo it
+    ///
+    /// A path has 1 to 128 ASCII letters, digits and any of -_~/. There are no directories: app and app/db are
+    /// independent. The top-level name nomad is reserved, except for nomad/jobs, nomad/sentinel and
+    /// nomad/job-templates.
+    ///
+    /// --out replaces a file completely or not at all. An existing file keeps its owner and mode, but one that
+    /// everybody can read needs --mode.
+    ///
+    /// "var lock", "var exec --watch" and "var watch" run their command without a shell, in its own process group, and
+    /// forward HUP, INT, QUIT, TERM, USR1 and USR2 to it. The group dies with holdfast. Write sudo before holdfast,
+    /// which cannot end another user's command. The profile, the token file and the TLS files are read again when they
+    /// change.
     #[command(subcommand)]
     Var(VarCommand),
     /// Read, write, export and import Consul's keys
+    ///
+    /// The flags also work as "consul kv" spells them, such as -modify-index. At a terminal, the commands drop a key's
+    /// leading slash, and ask before they delete a prefix, disturb a held key or import over other values.
     #[command(subcommand)]
     Kv(KvCommand),
     /// Manage tokens, policies and roles
+    ///
+    /// An update keeps what you do not name, and --policy and --role replace the whole list. The commands list, show
+    /// and delete Consul's tokens too.
     #[command(subcommand)]
     Acl(AclCommand),
     /// Manage namespaces
     #[command(subcommand)]
     Namespace(NamespaceCommand),
     /// Print events until interrupted, one JSON document per line
+    ///
+    /// If the server no longer holds some of the events, it sends a Gap document. With a profile, the command continues
+    /// at any server, and exits only if it reaches none for a minute. Otherwise run it again with --index set to the
+    /// last Index plus 1.
     #[command(after_help = "Example: holdfast events --topic Variable:app/config --topic Node --index -1")]
     Events(EventsArgs),
     /// Follow the log of a server or a node until interrupted
@@ -199,18 +231,47 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Session(SessionCommand),
     /// Inspect and maintain servers
+    ///
+    /// "drain" and "reload" never guess their server: they exit with status 2 unless --server, a single address, this
+    /// machine's server or a cluster of one decides.
     #[command(subcommand)]
     Operator(OperatorCommand),
     /// Make this machine the first server of a secure cluster
+    ///
+    /// The cluster has TLS, ACLs, an audit log and daily backups. The command stores an administrator's profile, and
+    /// prints join tokens that last 24 hours. Certificates can last from 5s to 366d.
+    ///
+    /// "init" and "join" can be repeated, and never overwrite data or an edited configuration. In JSON, the field
+    /// "changed" says whether they changed files or started the unit.
+    ///
+    /// A server's files are /etc/holdfast/holdfastd.toml, /var/lib/holdfast and /var/lib/holdfast-enrolment; under
+    /// --dir, they are holdfastd.toml, data and enrolment. --reset moves the data into a subdirectory set-aside-*.
     #[command(after_help = "Example: sudo holdfast init")]
     Init(InitArgs),
     /// Make this machine a server or an agent of that cluster
+    ///
+    /// Other users can see arguments, so pass the token in a file or on standard input. On an enrolled machine, the
+    /// command repairs the servers' addresses, a deleted ACL token and a missing machine profile.
+    ///
+    /// An agent's files are /etc/holdfast/relay.toml, /etc/holdfast/services.d and /var/lib/holdfast-relay; under
+    /// --dir, they are relay.toml, services.d and agent.
+    ///
+    /// An agent listens on loopback: 4647 for RPC, 4646 for HTTP, 4650 for Consul's API and 4653 for DNS. A port in
+    /// --advertise moves all four. A default port that is taken is raised in steps of 1000.
+    ///
+    /// A new agent takes the name of one that joined with the same token, once that has been silent for 45 seconds.
     #[command(after_help = "Example: sudo holdfast join - < token.txt")]
     Join(JoinArgs),
     /// Take this machine out of its cluster for good
+    ///
+    /// The command needs root or --dir, revokes the machine's enrolments, disables its units and deletes no file. A
+    /// server cannot leave if the running ones would lose their majority.
     #[command(after_help = "Example: sudo holdfast leave")]
     Leave(LeaveArgs),
     /// Make, list and revoke the tokens with which machines join
+    ///
+    /// A token lasts at most ten years, and gives at most 64 policies and roles. Protect a token for a server like a
+    /// management token.
     #[command(after_help = "Example: holdfast join-token --agent --reusable --service 'web-*' --ttl 30d")]
     JoinToken(JoinTokenArgs),
     /// List and revoke the machines and profiles that have certificates
@@ -220,12 +281,26 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Ca(CaCommand),
     /// Make and show profiles, which hold the addresses and credentials for these commands
+    ///
+    /// Commands use the profile in HOLDFAST_PROFILE, or else holdfast/profile.json in XDG_CONFIG_HOME or ~/.config, and
+    /// renew its certificate and addresses. HOLDFAST_PROFILE may also hold the content, plain or in base64. An address
+    /// or any TLS setting turns the whole profile off, whereas a token replaces only its token.
+    ///
+    /// Without a profile of their own, root and the group holdfast-access use the machine profile,
+    /// /var/lib/holdfast-access/profile.json. After "join --dir", it is access/profile.json there.
     #[command(subcommand)]
     Profile(ProfileCommand),
     /// Create a CA, certificates and revocation lists; calls no server
+    ///
+    /// Keys are ECDSA on P-256. The CA's key may be in PKCS#8, SEC1 or PKCS#1 form, so Nomad's CA works too. Every
+    /// certificate is also valid for localhost, 127.0.0.1 and ::1. See holdfast-setups(7).
     #[command(subcommand)]
     Tls(TlsCommand),
-    /// Check a server's machine: files, disk, ports, certificates, clock, limits, peers
+    /// Check a machine: files, disk, ports, certificates, clock, limits, peers
+    ///
+    /// The command also checks a relay or an agent, running or not, and says how to fix what it finds. Run it as root.
+    /// The verdicts are ok, note, warn and fail, in colour unless NO_COLOR is set. In JSON, each item of "checks" has
+    /// group, verdict, what, detail and hint.
     #[command(after_help = "\
 Exit status: 0 if no check failed, 1 if one did, 2 for wrong usage.
 
@@ -239,6 +314,10 @@ Example: sudo holdfast doctor || echo unhealthy")]
         shell: Shell,
     },
     /// Generate load on a server and measure its performance
+    ///
+    /// Prefer a test cluster: most benchmarks create variables, or nodes with predictable secrets. They need a
+    /// management token, and with TLS an agent's certificate to register nodes. Connections are spread over all
+    /// addresses. Restart the server before you measure its memory. holdfast-performance(7) has figures.
     #[command(subcommand)]
     Bench(BenchCommand),
     /// Move a cluster or a machine from Consul
@@ -341,8 +420,6 @@ pub(crate) struct MonitorArgs {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use clap::CommandFactory;
 
     use super::*;
@@ -413,74 +490,5 @@ mod tests {
             );
         }
         walk(&Cli::command(), "holdfast");
-    }
-
-    /// Long flags and names of subcommands, of the commands that stand at the top and are wanted.
-    fn defined(wanted: impl Fn(&str) -> bool) -> (BTreeSet<String>, BTreeSet<String>) {
-        fn walk(command: &clap::Command, path: &str, flags: &mut BTreeSet<String>, names: &mut BTreeSet<String>) {
-            flags.extend(command.get_arguments().filter_map(|arg| arg.get_long()).map(str::to_owned));
-            names.insert(path.to_owned());
-            for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
-                walk(sub, &format!("{path} {}", sub.get_name()), flags, names);
-            }
-        }
-        let (mut flags, mut names) = (BTreeSet::new(), BTreeSet::new());
-        let mut root = Cli::command();
-        root.build();
-        for top in root.get_subcommands().filter(|top| top.get_name() != "help" && wanted(top.get_name())) {
-            walk(top, top.get_name(), &mut flags, &mut names);
-        }
-        // Groups of commands do nothing by themselves, but for these.
-        let all = names.clone();
-        names.retain(|name| {
-            matches!(name.as_str(), "operator relay" | "var lock" | "join-token")
-                || !all.iter().any(|other| other.starts_with(&format!("{name} ")))
-        });
-        (flags, names)
-    }
-
-    /// Flags are `Fl -name`, commands `Ss name` heads in lower case.
-    fn on_page(page: &str) -> (BTreeSet<String>, BTreeSet<String>) {
-        let (mut flags, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for line in page.lines() {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            for pair in words.windows(2).filter(|pair| matches!(pair[0], "Fl" | ".Fl")) {
-                flags.extend(pair[1].strip_prefix('-').map(str::to_owned));
-            }
-            let is_command = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
-            names.extend(line.strip_prefix(".Ss ").filter(is_command).map(str::to_owned));
-        }
-        (flags, names)
-    }
-
-    /// Commands with a page of their own, holdfast-NAME(1).
-    const PAGES: [(&str, &str); 3] = [
-        ("bench", include_str!("../../../man/holdfast-bench.1")),
-        ("doctor", include_str!("../../../man/holdfast-doctor.1")),
-        ("tls", include_str!("../../../man/holdfast-tls.1")),
-    ];
-
-    // R6.26
-    #[test]
-    fn the_manual_and_the_definition_name_the_same() {
-        let (flags, names) = on_page(include_str!("../../../man/holdfast.1"));
-        let (mut defined_flags, defined_names) = defined(|top| PAGES.iter().all(|(name, _)| *name != top));
-        defined_flags.extend(["help", "version"].map(str::to_owned));
-        assert_eq!((flags, names), (defined_flags, defined_names));
-    }
-
-    // R6.26: flags of every command may be named there as well.
-    #[test]
-    fn commands_with_a_page_of_their_own_have_it_whole() {
-        let mut root = Cli::command();
-        root.build();
-        let everywhere: BTreeSet<String> =
-            root.get_arguments().filter_map(|arg| arg.get_long()).map(Into::into).collect();
-        for (name, page) in PAGES {
-            let ((flags, names), (defined_flags, defined_names)) = (on_page(page), defined(|top| top == name));
-            let own: BTreeSet<String> = defined_flags.difference(&everywhere).cloned().collect();
-            let documented_flags: BTreeSet<String> = flags.difference(&everywhere).cloned().collect();
-            assert_eq!((documented_flags, names), (own, defined_names), "holdfast-{name}(1)");
-        }
     }
 }

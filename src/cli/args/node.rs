@@ -10,6 +10,8 @@ use crate::base::time;
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List nodes
+    ///
+    /// A node whose agent the leader no longer hears shows as silent or stopped, until it counts as down.
     #[command(after_help = "Example: holdfast node list --prefix 4f")]
     #[command(visible_alias = "ls")]
     List {
@@ -79,6 +81,8 @@ pub(crate) enum ServiceCommand {
         prefix: String,
     },
     /// Show all instances of a service with their health
+    ///
+    /// The exit status is 1 if the service has no instance.
     #[command(after_help = "Example: holdfast service info web")]
     Info {
         /// Namespace of the service, or "*" for all namespaces
@@ -106,6 +110,8 @@ pub(crate) enum ServiceCommand {
         instance: String,
     },
     /// Stop listing one service of a node, or list it again
+    ///
+    /// The node's agent must be running. A reason has at most 200 bytes.
     #[command(after_help = "Example: holdfast service maintenance --reason \"new release\" web web-03")]
     Maintenance {
         /// Namespace of the service

@@ -33,6 +33,9 @@ pub(crate) enum OperatorCommand {
         server: Option<String>,
     },
     /// Show the heaviest clients of the last five minutes by calls, bytes and refusals
+    ///
+    /// "CLIENT via RELAY" is a client behind a trusted relay, and "(unverified)" marks a claim that any caller can
+    /// make. "(other)" sums the light ones.
     #[command(after_help = "Example: holdfast operator top --limit 3")]
     Top {
         /// Number of rows in each list, at most 50
@@ -59,6 +62,8 @@ pub(crate) enum OperatorCommand {
         yes: bool,
     },
     /// Make a server or a relay read its configuration and certificates again, and fail if it refuses them
+    ///
+    /// The command names the changed keys that need a restart. After a refusal, the old settings stay in force.
     #[command(after_help = "Example: holdfast operator reload --server hf2")]
     Reload {
         #[arg(long, value_name = "NAME", value_parser = server_name(), help = CHANGES)]
@@ -71,6 +76,8 @@ pub(crate) enum OperatorCommand {
     #[command(subcommand)]
     Raft(RaftCommand),
     /// Start a new cluster from the data directory of one stopped server, after the majority is permanently lost
+    ///
+    /// You cannot undo this step. See holdfast-backup(7).
     #[command(after_help = "Example: holdfast operator recover /var/lib/holdfast")]
     Recover {
         /// Perform the recovery; without this option, only show what it would do
@@ -90,6 +97,8 @@ pub(crate) enum OperatorCommand {
     #[command(subcommand)]
     Secret(SecretCommand),
     /// Check the log that a cluster keeps in its database (engine postgres)
+    ///
+    /// The exit status is 1 for a problem, and 3 if the database is unreachable.
     #[command(after_help = "Example: holdfast operator check")]
     Check {
         /// Configuration file of one of the servers
@@ -101,6 +110,8 @@ pub(crate) enum OperatorCommand {
         set: Vec<Assignment>,
     },
     /// Collect diagnostic information for support in an archive, without secrets
+    ///
+    /// A complete archive needs agent:read, node:read and operator:read. Its index.json says what is missing.
     #[command(after_help = "Example:\n  holdfast operator debug --duration 30s --out /tmp/holdfast-debug.tar.gz")]
     Debug(DebugArgs),
 }
@@ -129,6 +140,9 @@ pub(crate) enum RaftCommand {
     #[command(after_help = "Example: holdfast operator raft list-peers")]
     ListPeers,
     /// Remove a server that is permanently gone
+    ///
+    /// The remaining live servers must form a majority. A removed server can join again only with an empty data
+    /// directory.
     #[command(after_help = "Example: holdfast operator raft remove-peer hf2")]
     RemovePeer(PeerArgs),
     /// Make another server the leader
@@ -177,6 +191,8 @@ pub(crate) enum SnapshotCommand {
         file: PathBuf,
     },
     /// Replace the stored data with a snapshot
+    ///
+    /// Exit status 4 means that the restore has happened entirely or not at all. See holdfast-backup(7).
     #[command(after_help = "Example: holdfast operator snapshot restore /var/backups/holdfast.snap")]
     Restore {
         /// Restore even if keys are missing
@@ -222,6 +238,8 @@ pub(crate) enum SecretCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum KeyringCommand {
     /// List the keys, without the key material
+    ///
+    /// A key is active, rekeying or inactive. A full rotation has finished when none is rekeying.
     #[command(after_help = "Example: holdfast operator keyring list")]
     #[command(visible_alias = "ls")]
     List,
@@ -240,6 +258,8 @@ pub(crate) enum KeyringCommand {
         replace: bool,
     },
     /// Remove a key that no longer encrypts anything
+    ///
+    /// Run "operator keyring rotate --full" first. Every server renames the key's file to ID.pk8.deleted.
     #[command(after_help = "Example: holdfast operator keyring remove ff8f32df-8ce2-40c2-936c-ec6e7877037c")]
     #[command(visible_aliases = ["rm", "delete", "purge"])]
     Remove {

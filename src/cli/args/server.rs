@@ -18,6 +18,8 @@ pub(super) fn server_name() -> NonEmptyStringValueParser {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ServerCommand {
     /// List the servers that the called server knows
+    ///
+    /// The command needs no leader. A server is alive, failed or left.
     #[command(after_help = "Example: holdfast server members --server hf2")]
     Members {
         #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]

@@ -19,6 +19,8 @@ pub(crate) enum SessionCommand {
         id: u64,
     },
     /// Show what happened to a write whose outcome is unknown
+    ///
+    /// The key has 32 hexadecimal digits.
     #[command(after_help = "Example: holdfast session outcome --secret-file key 4711 3")]
     Outcome {
         /// File that contains the session's key, or "-" for standard input

@@ -22,6 +22,8 @@ Examples:
   holdfast tls cert --cli --name operator")]
     Cert(CertArgs),
     /// Create a list of revoked certificates, or add certificates to an existing list
+    ///
+    /// Name the list in tls.crl_file. A reload closes the connections of revoked certificates.
     #[command(after_help = "Example: holdfast tls crl --revoke server.pem --out /etc/holdfast/tls/crl.pem")]
     Crl(CrlArgs),
 }

@@ -13,6 +13,13 @@ use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, HistoryArgs, 
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum VarCommand {
     /// Write a whole variable; replace an existing one only with --force or --check-index
+    ///
+    /// Values from a file or standard input are stored byte for byte. A file of items is a JSON object, a .env file, a
+    /// specification from "nomad var init", or the output of "var get --json", whose ModifyIndex then acts as
+    /// --check-index. It may be in UTF-8, or in UTF-16 with a byte-order mark.
+    ///
+    /// A .env file has one NAME=VALUE a line, optionally after "export". An unquoted value ends at a # that follows a
+    /// blank. A quoted one may have several lines, and in double quotes \n, \r and \t are escapes. Nothing is expanded.
     #[command(after_help = "\
 Examples:
   holdfast var put app/db user=web password=@/run/secrets/db
@@ -23,6 +30,8 @@ Examples:
     holdfast var put --check-index 42 app/db user=web password=-")]
     Put(PutArgs),
     /// Change or add items of a variable, and keep the others
+    ///
+    /// A missing variable is created. If another client writes at the same time, the command tries again.
     #[command(after_help = "\
 Examples:
   holdfast var set app/db password=@/run/secrets/db
@@ -50,6 +59,8 @@ Examples:
         keys: Vec<String>,
     },
     /// Show a variable, or one of its items
+    ///
+    /// --version needs the capability history.
     #[command(after_help = "Example: holdfast var get --item password app/db")]
     Get {
         /// Namespace of the variable
@@ -80,6 +91,11 @@ Examples:
     /// Show who changed a variable and when, list removed variables, or erase earlier versions
     History(HistoryArgs),
     /// Undo the last change or the removal of a variable, or go back to an earlier version
+    ///
+    /// The token needs the capability history, and write or destroy. --recursive names each variable that differs:
+    /// restore, revert and remove are done, and last-run marks the record of a job, which stays. A variable also stays
+    /// if it is locked, lost from the history, kept because the history is incomplete, denied to the token, or changed
+    /// meanwhile; then the exit status is 1.
     Undo(UndoArgs),
     /// List variables without their items
     #[command(after_help = "Example: holdfast var list --namespace \"*\" app/")]
@@ -99,6 +115,10 @@ Examples:
         prefix: String,
     },
     /// Remove a variable, or a tree of variables; earlier versions are kept until "var history --erase"
+    ///
+    /// A missing variable is no error, and a locked one stays. With --recursive, "app/" means the variables below app,
+    /// and "app" includes app itself, but not apple. That removal is not atomic, and exits with status 1 if it keeps a
+    /// variable. Without a terminal, it needs --yes.
     #[command(after_help = "Example: holdfast var purge --check-index 42 app/db")]
     #[command(visible_aliases = ["rm", "delete"])]
     Purge {
@@ -119,6 +139,14 @@ Examples:
         path: String,
     },
     /// Write a tree of variables, from the servers or from a snapshot, in the format that import reads
+    ///
+    /// An export is the state at one index, unencrypted, without locks and without what the token may not list. It has
+    /// one JSON object a line: {"holdfast_export":1}, then records named "namespace" (name, description, meta) and
+    /// "variable" (namespace, path, items), then "end" (records, sha256). Later versions will read this format.
+    ///
+    /// The SHA-256 covers, for each record: the letter n or v; the number of entries in its map; its two texts; and
+    /// each key and value, in the byte order of the keys. A text is its length and its UTF-8 bytes, and numbers have 8
+    /// bytes, big-endian.
     #[command(after_help = "\
 Examples:
   holdfast var export --out app.jsonl app/
@@ -126,12 +154,19 @@ Examples:
   holdfast var export --snapshot monday.snap --keyring keyring app/db")]
     Export(ExportArgs),
     /// Create the variables of an export; replace existing ones only with --force
+    ///
+    /// A damaged or edited file writes nothing, and gives exit status 2. An import can be repeated, and never removes a
+    /// variable or writes a locked one. The exit status is 1 if it keeps a variable that differs. A management token
+    /// also creates missing namespaces.
     #[command(after_help = "\
 Examples:
   holdfast var import --dry-run app.jsonl
   holdfast var export app/ | holdfast var import --namespace staging -")]
     Import(ImportArgs),
     /// Write and remove several variables in one transaction
+    ///
+    /// Up to 64 writes happen, or none. Each has an Op (set, cas, delete or delete-cas), a Var and optionally a Fence.
+    /// Var has Path and Items, and where needed Namespace, ModifyIndex and a Lock with its ID.
     #[command(after_help = "\
 The file contains a JSON list of writes:
   [{\"Op\":\"cas\",\"Var\":{\"Path\":\"a\",\"ModifyIndex\":7,\"Items\":{\"k\":\"v\"}}}, ...]
@@ -146,10 +181,28 @@ Example: holdfast var txn transfer.json")]
         file: PathBuf,
     },
     /// Run a command while holding the lock of a variable, or manage locks
+    ///
+    /// The lock is renewed three times within its TTL. If that fails, the command's process group gets TERM and then
+    /// KILL, before another client can get the lock. Two holders can still overlap if somebody breaks the lock, or a
+    /// virtual machine is paused; only a fence protects against that (holdfast-variables(7)). --kill-after must be less
+    /// than --delay plus a third of --ttl.
+    ///
+    /// The command gets HOLDFAST_LOCK_PATH, HOLDFAST_LOCK_NAMESPACE, the secret HOLDFAST_LOCK_ID, and
+    /// HOLDFAST_LOCK_FENCE, which grows with each holder. Waiting clients get the lock in the order of their arrival.
+    /// --once-per records the last successful run in the item holdfast_last_run. With --aligned, a run in the last 30
+    /// seconds of a period counts for the next.
     Lock(LockArgs),
     /// Run a command with the items of variables in its environment
+    ///
+    /// The command does not start if a variable is missing, if a value contains NUL or has 128 KiB or more, or if an
+    /// item has a dangerous name such as PATH, HOME, LD_* or NODE_OPTIONS. No such list is complete, so use --prefix if
+    /// writers of the variables must not run code here. The command inherits HOLDFAST_TOKEN unless you give --user, so
+    /// prefer --token-file.
     Exec(ExecArgs),
     /// Keep a file equal to an item or a variable, and run a command after each change
+    ///
+    /// The item must exist at the start. Later failures leave the file as it is. An edited or removed file is repaired
+    /// within a minute.
     Watch(WatchArgs),
 }
 
@@ -192,14 +245,6 @@ pub(crate) struct PutArgs {
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     after_help = "\
-The command runs in its own process group. If the lock cannot be renewed,
-the group gets TERM, and KILL after --kill-after, before another holder can get
-the lock.
-The group is also killed if holdfast itself is killed.
-
-HOLDFAST_LOCK_FENCE in the command's environment is a number that increases
-with each holder of the lock; see --fence in 'holdfast var put --help'.
-
 Exit status: that of the command; 0 if --once-per skipped it, 75 if another
 client holds the lock, 76 if the lock was lost.
 
@@ -270,6 +315,9 @@ pub(crate) enum LockCommand {
         path: String,
     },
     /// Forget the fences of removed variables
+    ///
+    /// Use this if somebody has written fences so high that no lock reaches them. First make sure that nobody still
+    /// writes under an old lock.
     #[command(after_help = "Example: holdfast var lock forget-fences --namespace jobs")]
     ForgetFences {
         /// Namespace whose fences to forget, or "*" for the minimum fence that applies to all namespaces
@@ -277,6 +325,8 @@ pub(crate) enum LockCommand {
         namespace: String,
     },
     /// Release the lock of a variable, whoever holds it
+    ///
+    /// Another client can take it at once, while the former holder's command still runs.
     #[command(after_help = "Example: holdfast var lock break jobs/nightly")]
     Break {
         /// Namespace of the variable

@@ -20,7 +20,7 @@ pub struct Key {
     pub halves: Halves,
     /// Name in the `Holdfast` object of `/v1/agent/self`; empty if that lacks the key.
     pub shown_as: &'static str,
-    /// Description for users: one or two sentences in Markdown.
+    /// Description for users: a few sentences in Markdown.
     pub meaning: &'static str,
 }
 

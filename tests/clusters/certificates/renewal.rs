@@ -1,4 +1,4 @@
-//! Renewal of certificates and rotation of the CA on running servers and relays, with the commands of holdfast-tls(1).
+//! Renewal of certificates and rotation of the CA on running servers and relays, as holdfast-setups(7) shows them.
 
 use std::fs;
 use std::path::Path;
@@ -15,14 +15,14 @@ use crate::rig::cluster::{Cluster, Server};
 use crate::rig::tls::{Authority, Files, Identity};
 use crate::rig::{self, Daemon, Setup, Value, eventually, require, until};
 
-const MANUAL: &str = include_str!("../../../man/holdfast-tls.1");
+const MANUAL: &str = include_str!("../../../man/holdfast-setups.7.md");
 const RELOAD: &str = "PUT /v1/agent/reload";
 
-/// Returns the literal blocks of a section of the manual.
+/// Returns the shell scripts of a section of the manual.
 fn blocks(heading: &str) -> Vec<String> {
-    let section = MANUAL.split("\n.Sh ").find(|section| section.starts_with(heading)).unwrap();
-    let blocks = section.split(".Bd -literal -offset indent\n").skip(1);
-    blocks.map(|block| block.split_once("\n.Ed").unwrap().0.to_owned()).collect()
+    let section = MANUAL.split("\n### ").find(|section| section.starts_with(heading)).unwrap();
+    let blocks = section.split("```sh\n").skip(1);
+    blocks.map(|block| block.split_once("\n```").unwrap().0.to_owned()).collect()
 }
 
 /// Returns a shell that runs `script` in `folder`, with the programs under test on its path.
@@ -60,7 +60,7 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
     let folder = files.folder.as_path();
     run(folder, "holdfast tls ca; holdfast tls cert --server; holdfast tls cert --cli --name renewer");
     let daemon = setup.config(&files.table("")).start();
-    let [hook, usage] = &blocks("RENEWAL")[..] else { panic!("the section has other examples") };
+    let [hook, usage] = &blocks("Renew or revoke")[..] else { panic!("the section has other examples") };
     let here = |text: &str| {
         ["/etc/holdfast/tls", "/root/holdfast-ca", "/usr/local/sbin"]
             .iter()
@@ -242,7 +242,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     let mut cluster = Cluster::secured();
     cluster.use_revocation_lists();
     let folder = cluster.folder().to_owned();
-    let [trust_both, reissue, drop_old] = &blocks("ROTATING THE CA")[..] else { panic!("the steps have changed") };
+    let [trust_both, reissue, drop_old] = &blocks("Replace your CA")[..] else { panic!("the steps have changed") };
     run(
         &folder,
         "mkdir old; cd old; holdfast tls ca; holdfast tls cert --server

@@ -5,7 +5,7 @@
 //! explains. This module decides when to look and when a symptom has lasted long enough to be a condition.
 //!
 //! **Invariant:** if valid calls fail at a server for 10 s, its list is not empty. The simulation and the cluster tests
-//! check this. To add a condition, add it in `symptoms` and to holdfast-health(7).
+//! check this. To add a condition, add it in `symptoms` and to `base/health/table.rs`.
 
 mod database;
 mod lag;

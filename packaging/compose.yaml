@@ -1,4 +1,4 @@
-# Three servers and an agent, with TLS and ACLs. holdfast-from-consul(7) is the guide.
+# Three servers and an agent, with TLS and ACLs. holdfast-containers(7) is the guide.
 #
 #   docker compose -f packaging/compose.yaml up -d
 #   docker compose -f packaging/compose.yaml exec server1 holdfast status

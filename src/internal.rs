@@ -143,9 +143,6 @@ pub mod server {
         pub mod run {
             pub use crate::server::calls::run::run_job;
         }
-        pub mod sessions {
-            pub use crate::server::calls::sessions::OWN_TTL;
-        }
     }
     pub mod io {
         pub use crate::server::io::{Input, Listener, Output, RecursorFault, Settings};
@@ -201,9 +198,7 @@ pub mod state {
         pub use crate::state::node::NodeStatus;
     }
     pub mod session {
-        pub use crate::state::session::{
-            MAX_ALL_ANSWER_BYTES, MAX_ANSWER_BYTES, MAX_ANSWERS, MAX_SERVER_SESSIONS, MAX_SESSIONS, MIN_ANSWER_BYTES,
-        };
+        pub use crate::state::session::{MAX_ANSWER_BYTES, MAX_ANSWERS, MAX_SESSIONS};
     }
     pub mod snapshot {
         pub use crate::state::snapshot::{read, write};

@@ -92,7 +92,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the state of {{ $labels.instance }} differs from the others'"
-          description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfastd(8)."
+          description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfast-health(7)."
 
       - alert: HoldfastNoWrites
         expr: holdfast_disk_writes_refused == 1 and on (job, instance) holdfast_raft_is_leader == 1
@@ -212,7 +212,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} has no good backup"
-          description: "The servers' logs say why: holdfast-cluster(7)."
+          description: "The servers' logs say why: holdfast-backup(7)."
 
       # For backup.every of a day; with another one, change the number.
       - alert: HoldfastBackupOld
@@ -220,7 +220,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
-          description: "A server takes one each backup.every: holdfast-cluster(7)."
+          description: "A server takes one each backup.every: holdfast-backup(7)."
 
       - alert: HoldfastOverloaded
         expr: rate(holdfast_handler_overloads_total[5m]) > 0

@@ -287,7 +287,7 @@ tests:
           - exp_labels: { severity: critical, job: holdfast, instance: hf1 }
             exp_annotations:
               summary: "the state of hf1 differs from the others'"
-              description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfastd(8)."
+              description: "It serves nothing any more. Keep its data directory for a report, then give it an empty one: holdfast-health(7)."
 
   - name: a certificate of 24 hours is fresh
     interval: 30s
@@ -499,7 +499,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast }
             exp_annotations:
               summary: "holdfast has no good backup"
-              description: "The servers' logs say why: holdfast-cluster(7)."
+              description: "The servers' logs say why: holdfast-backup(7)."
 
   - name: the newest backup grows old
     interval: 30s
@@ -514,7 +514,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast }
             exp_annotations:
               summary: "the newest backup of holdfast is 2d 0h 10m 0s old"
-              description: "A server takes one each backup.every: holdfast-cluster(7)."
+              description: "A server takes one each backup.every: holdfast-backup(7)."
 
   - name: a service loses one instance, and then the other
     interval: 30s

@@ -436,7 +436,7 @@ impl Agent {
         let of_sandbox = self.setup().has_sandboxed_commands.then(|| {
             let cause =
                 "the sandbox of the agent's unit hides disks from commands and stops some, so checks can be wrong";
-            Condition::degraded("commands_sandboxed", cause, "run \"holdfast join\" as root; see holdfast-agent(7)")
+            Condition::degraded("commands_sandboxed", cause, "run \"holdfast join\" as root; see holdfast-services(7)")
         });
         let others = [of_services, self.publisher.token.fault(), self.file_fault(), of_commands, of_sandbox];
         self.registration.fault(now).into_iter().chain(others.into_iter().flatten()).collect()

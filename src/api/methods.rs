@@ -61,7 +61,7 @@ pub(crate) enum RelayRequest {
     Drain,
 }
 
-/// The permission that a method requires. A text is in the notation of holdfast-rights(7), and decides nothing.
+/// The permission that a method requires. A text is in the notation of holdfast-routes(7), and decides nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permission {
     Anyone,

@@ -151,7 +151,7 @@ fn holder(token: &AclToken) -> Option<String> {
     Some(format!("the token has {}", if links.is_empty() { "no policy" } else { &links }))
 }
 
-/// Returns the permission that a request needs, in the notation of holdfast-rights(7).
+/// Returns the permission that a request needs, in the notation of holdfast-routes(7).
 fn needed(method: &str, argument: &[u8], joint: Option<&str>) -> Option<String> {
     let (required, permission) = row(method).map(|row| (row.permission, row.permission.notation()))?;
     let on = |permission: &str, path: &str, namespace: &str| {
@@ -171,7 +171,7 @@ fn needed(method: &str, argument: &[u8], joint: Option<&str>) -> Option<String> 
             "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
         }
         _ if method.starts_with("Holdfast.KV") => {
-            "a rule in a keys block of consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
+            "a rule in a keys block of consul.namespace for each of its keys; see holdfast-access(7)".to_owned()
         }
         (methods::EventStream::NAME, _) => {
             "node:read for --topic Node, read-job in the namespace for --topic Service, a rule on variables of the \

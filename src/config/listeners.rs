@@ -14,7 +14,7 @@ impl Config {
         open.map(|(key, address, switch, _)| {
             format!(
                 "{key} = \"{address}\" is reached by other machines, and without {switch} whoever is between them reads \
-                 tokens, variables and keys: see holdfast-tls(1)"
+                 tokens, variables and keys: see holdfast-setups(7)"
             )
         })
     }

@@ -104,7 +104,7 @@ Examples:
         /// Namespace of the variables, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
-        /// List only variables that match, for example: Path contains "db"; see holdfast-filter(7)
+        /// List only variables that match, for example: Path contains "db"; see holdfast-services(7)
         #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
         filter: String,
         /// Accept the answer of any server, even without a leader; it may be out of date

@@ -18,7 +18,7 @@ use super::InspectedServer;
 use super::finding::Finding;
 
 /// Hint that points to the command for creating certificates.
-const HINT: &str = "see holdfast-tls(1)";
+const HINT: &str = "see holdfast-setups(7)";
 
 /// Checks all TLS files of the configuration.
 pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {

@@ -83,7 +83,7 @@ impl Common<'_> {
              [acl]\nenabled = true\n\n\
              [heartbeat]\npurge_after = \"72h\"        # removes nodes that are down, and keeps their enrolments\n\n\
              [audit]\nfile = {audit}\n\n\
-             # Each server takes backups. Copy them elsewhere, and keep the recovery key: holdfast-cluster(7).\n\
+             # Each server takes backups. Copy them elsewhere, and keep the recovery key: holdfast-backup(7).\n\
              [backup]\nevery = \"24h\"\ndir = {backups}\n\n",
             listen[0],
             listen[1],

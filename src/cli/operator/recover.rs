@@ -42,7 +42,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         output::json(out, &report)?;
     } else {
         writeln!(out, "\nDone: cluster {}, index {}.", output::clean(&done.cluster_id), done.index.0)?;
-        writeln!(out, "Start this server, then others with empty data directories, as holdfast-cluster(7) shows.")?;
+        writeln!(out, "Start this server, then others with empty data directories, as holdfast-backup(7) shows.")?;
     }
     Ok(Exit::Done)
 }

@@ -55,7 +55,7 @@ Runs holdfast with the flags and the files of \"consul agent\", on Consul's port
   -ui                      Serve the web page at /ui/
   --set KEY=VALUE          Set a key of holdfastd.toml(5)
 
-holdfast-agent(7) describes the other flags.
+holdfast-containers(7) describes the other flags.
 ";
 
 /// Reads the settings of the whole process, at the start and for each reload.

@@ -24,7 +24,7 @@ const SERVER_ID_BYTES: usize = 36;
 /// since.
 pub(crate) const START_ANEW: &str = "If the other servers of the cluster are well, have them remove this one, move the \
      data directory away and start it again as a new server; if it is the only one, move the data directory away and \
-     restore a backup: see holdfast-cluster(7)";
+     restore a backup: see holdfast-backup(7)";
 
 /// The data folder.
 #[derive(Debug)]

@@ -138,7 +138,7 @@ impl PresentedChain<'_> {
     pub(super) fn check_authority(&self, trust: &Trust<'_>, now: WallTime) -> Option<Fault> {
         self.path.authority.as_ref().filter(|authority| authority.ends() <= now.unix_seconds())?;
         let cause = format!("the CA that signed {} has expired", self.key);
-        let remedy = "make a new CA, and sign new certificates with it: see holdfast-tls(1)";
+        let remedy = "make a new CA, and sign new certificates with it: see holdfast-setups(7)";
         Some(Fault::new("tls.ca_file", trust.ca_file, cause, remedy).of_kind(FaultKind::Dates))
     }
 

@@ -150,7 +150,7 @@ impl StreamContext<'_> {
         let Some(route) = paths::unserved_route(request, &self.http.info, reply) else { return };
         let place = if self.http.info.is_consul { "not served here" } else { "served only at listen.consul" };
         let text =
-            format!("a client called a route of Consul that is {place}, see holdfast-consul(7): route={route:?}");
+            format!("a client called a route of Consul that is {place}, see holdfast-routes(7): route={route:?}");
         if self.http.unserved.len() < UNSERVED_ROUTES_MAX && self.http.unserved.insert(text.clone()) {
             self.outputs.log(Level::Warn, format!("{text} peer={}", self.conns.peer_of(conn)));
         }

@@ -19,8 +19,6 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, SequenceGrant};
 use crate::server::tables::calls::ActiveCall;
 
-pub use crate::server::forwarding::OWN_TTL;
-
 /// Checks or assigns the session sequence number of a call that is about to run here. Returns the call's next step
 /// instead if it must not run.
 pub(in crate::server) fn before_run(

@@ -58,7 +58,6 @@ pub(super) use self::calls::is_repeatable;
 pub(super) use self::confirmation::quiet_limit;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub(super) use self::own_cluster::OwnCluster;
-pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::shared_queries::SHARED_A_STEP;
 pub(super) use self::streams::StreamNext;

@@ -29,7 +29,7 @@ use crate::wire::methods::acquires_lock;
 use crate::wire::msgpack::Msg;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
-pub const OWN_TTL: Duration = Duration::from_secs(300);
+const OWN_TTL: Duration = Duration::from_secs(300);
 /// Time without a write after which a session sends a keepalive.
 const KEEP_ALIVE: Duration = Duration::from_secs(100);
 /// Time without a write after which a session is closed.

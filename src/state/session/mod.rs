@@ -29,15 +29,15 @@ pub const MAX_SESSIONS: usize = 16_384;
 /// Maximum number of open sessions per owner: a token, a node or, where no token is needed, an address.
 pub(crate) const MAX_SESSIONS_OF_ONE: usize = MAX_SESSIONS / 4;
 /// Maximum number of sessions that a server opens for its own use. Opening another closes the oldest.
-pub const MAX_SERVER_SESSIONS: usize = 8;
+pub(crate) const MAX_SERVER_SESSIONS: usize = 8;
 /// Maximum number of stored results per session.
 pub const MAX_ANSWERS: usize = 4_096;
 /// Maximum bytes of stored results per session.
 pub const MAX_ANSWER_BYTES: usize = 1024 * 1024;
 /// Maximum bytes of stored results in all sessions. Beyond it, each session is limited to [`MIN_ANSWER_BYTES`].
-pub const MAX_ALL_ANSWER_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_ALL_ANSWER_BYTES: usize = 256 * 1024 * 1024;
 /// Bytes of results that every session may store, regardless of the others.
-pub const MIN_ANSWER_BYTES: usize = 16 * 1024;
+pub(crate) const MIN_ANSWER_BYTES: usize = 16 * 1024;
 /// Bytes charged for each stored result in addition to its own.
 const ANSWER_OVERHEAD_BYTES: usize = 64;
 

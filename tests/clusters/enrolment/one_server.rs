@@ -81,7 +81,7 @@ fn work_with_the_profile(fleet: &Fleet, own: &Machine) {
     ] {
         assert!(run(line).contains(printed), "{line}");
     }
-    // The archive of holdfast-cluster(7).
+    // The archive of holdfast-backup(7).
     let tar = Command::new("tar").current_dir(own.dir()).args(words("-C data -cf keyring.tar keyring")).status();
     assert!(tar.unwrap().success());
     assert!(run("var export --snapshot DIR/all.snap --keyring DIR/keyring.tar").contains(r#"{"user":"web"}"#));

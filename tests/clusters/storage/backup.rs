@@ -183,7 +183,7 @@ fn missing_backup_folder_is_logged_and_retried() {
     assert_eq!(mode(&dir), 0o700);
 }
 
-// R8.16: the drill of holdfast-cluster(7).
+// R8.16: the drill of holdfast-backup(7).
 #[test]
 fn a_backup_and_the_key_ring_make_a_new_server_of_the_same_state() {
     let daemon = Daemon::start("[backup]\nevery = \"1s\"").with_keys();

@@ -113,7 +113,7 @@ fn missing_file_is_reported_and_not_recreated() {
         fs::rename(&aside, data.join(name)).unwrap();
         eprintln!("{line}");
         assert!(line.contains(message) && line.contains(data.to_str().unwrap()), "{name}: {line}");
-        assert!(line.contains(" is missing") && line.contains("holdfast-cluster(7)"), "{name}: {line}");
+        assert!(line.contains(" is missing") && line.contains("holdfast-backup(7)"), "{name}: {line}");
         assert!(!line.contains("damaged"), "{name}: {line}");
     }
     setup.start();
@@ -127,7 +127,7 @@ fn damaged_file_is_reported_with_a_remedy() {
         ("format", "Write the number"),
         ("server-id", "put back a copy"),
         ("cluster.json", "Put back a copy"),
-        ("raft/0000000000000001.raftlog", "holdfast-cluster(7)"),
+        ("raft/0000000000000001.raftlog", "holdfast-backup(7)"),
     ] {
         let path = data.join(name);
         let whole = fs::read(&path).unwrap();

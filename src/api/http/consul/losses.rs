@@ -8,7 +8,8 @@ use crate::wire::body::registration::Registration;
 
 use super::registration::{is_absent, normalized};
 
-const CHECK_TOKEN: &str = "a check is published with the token of the agent or of its service; see holdfast-agent(7)";
+const CHECK_TOKEN: &str =
+    "a check is published with the token of the agent or of its service; see holdfast-services(7)";
 
 /// A field, whether its value is lost, and the consequence.
 type Rule = (&'static str, fn(&Value) -> bool, &'static str);

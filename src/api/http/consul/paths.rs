@@ -42,7 +42,7 @@ pub(super) fn not_served(HttpRequest { method, path, query, .. }: &HttpRequest) 
     if let Some(clean) = cleaned(path).filter(|clean| method == "GET" && clean.starts_with("/v1/")) {
         return moved(301, with_query(clean, query)).into();
     }
-    let served = "holdfast-consul(7) and holdfast-catalog(7) list the routes of this port";
+    let served = "holdfast-routes(7) lists the routes of this port";
     let feature = feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();
     refusal(501, &format!("not served by holdfast: {method} {path}{feature}; {served}"))
 }
@@ -75,7 +75,7 @@ pub(in crate::api::http) fn at_wrong_port(path: &str) -> Option<HttpReply> {
             | ("agent", Some("service" | "services" | "check" | "checks"))
     );
     let text =
-        "this path belongs to Consul's API, which is served at the port of listen.consul; see holdfast-consul(7)";
+        "this path belongs to Consul's API, which is served at the port of listen.consul; see holdfast-from-consul(7)";
     is_consuls.then(|| text_reply(501, text))
 }
 

@@ -55,7 +55,7 @@ impl Streams<'_> {
 
 /// Consul's other subcommands, each with what to use instead.
 const EQUIVALENTS: [(&str, &str); 8] = [
-    ("acl", "the routes below /v1/acl/, which holdfast-consul(7) lists"),
+    ("acl", "the routes below /v1/acl/, which holdfast-routes(7) lists"),
     ("debug", "\"holdfast status\" or \"holdfast doctor\""),
     ("keyring", "\"holdfast operator keyring\" for the keys that encrypt data; there is no gossip"),
     ("lock", "\"holdfast var lock\", or Consul's own program"),

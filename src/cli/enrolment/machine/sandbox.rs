@@ -42,7 +42,7 @@ impl Machine {
         };
         changed.map_err(|error| Failure::in_file(link, error))?;
         log_line(if is_wanted {
-            "commands are allowed, so most of the agent's sandbox is lifted; see holdfast-agent(7)"
+            "commands are allowed, so most of the agent's sandbox is lifted; see holdfast-services(7)"
         } else {
             "commands are not allowed, so the agent has its whole sandbox again"
         });

@@ -172,7 +172,7 @@ pub(in crate::cli) fn undo(
             );
             let kept = if count(&plan, KEPT) > 0 { advice } else { "" };
             let rest = "unless an earlier run has restored the rest, a snapshot may have it";
-            format!("{}; {rest} (see \"Back up\" in holdfast-cluster(7)){kept}", output::clean(&incomplete))
+            format!("{}; {rest} (see \"Back up\" in holdfast-backup(7)){kept}", output::clean(&incomplete))
         }
         [0, 0, 0] => return Ok(Exit::Done),
         [0, 0, locked] => format!("a lock is held on {}; after its release, run {repeat}", variables(locked)),

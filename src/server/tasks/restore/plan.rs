@@ -227,7 +227,7 @@ fn left_out(tokens: &BTreeMap<String, String>, state: &State) -> Option<String> 
 
 /// Words the warning that the new index may come from a wrong clock.
 fn doubt(why: &str) -> String {
-    format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-cluster(7)")
+    format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-backup(7)")
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ export function keyList(prefix, from, signal) {
 		list.show(names, (/** @type {string} */ name) => name, cells);
 		list.el.hidden = !names.length;
 		none.hidden = names.length > 0;
-		none.textContent = panel.none(from ? 'No further keys.' : prefix ? 'No key starts with this.' : 'No keys. Consul’s clients write them: see holdfast-consul(7).');
+		none.textContent = panel.none(from ? 'No further keys.' : prefix ? 'No key starts with this.' : 'No keys. Consul’s clients write them: see holdfast-variables(7).');
 		more.hidden = !next && !from;
 		fill(more, next, () => [from && h('a', { class: 'button', href: address({ prefix }) }, 'First page'), ' ',
 			next && h('a', { class: 'button', href: address({ prefix, from: next }) }, 'Next page')]);

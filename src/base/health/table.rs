@@ -208,3 +208,8 @@ pub static CONDITIONS: &[Group] = conditions! {
         calls_failing,
     }
 };
+
+/// Whether the table has a condition of this name.
+pub(crate) fn has_row(name: &str) -> bool {
+    CONDITIONS.iter().any(|(_, rows)| rows.iter().any(|(listed, _)| *listed == name))
+}

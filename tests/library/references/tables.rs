@@ -6,6 +6,7 @@ use holdfast::internal::base::{health, metric};
 use holdfast::internal::config::keys::{KEYS, Key, Kind, OnReload, WhenUnset};
 
 use super::{linked, marked_up};
+use crate::layout::{root, sources};
 
 pub fn settings() -> String {
     let mut tables: BTreeMap<&str, String> = BTreeMap::new();
@@ -63,4 +64,15 @@ pub fn metrics() -> String {
     }
     lines.sort();
     lines.concat()
+}
+
+/// A debug build asserts the reverse whenever it reports a condition.
+#[test]
+fn every_listed_condition_occurs_in_the_source() {
+    let mut files = Vec::new();
+    sources(&root().join("src"), &mut files);
+    let source: String = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    for (name, _) in health::CONDITIONS.iter().flat_map(|(_, rows)| *rows) {
+        assert!(source.contains(&format!("\"{name}\"")), "{name}");
+    }
 }

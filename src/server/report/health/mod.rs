@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::health::{Condition, STARTING, Severity};
+use crate::base::health::{Condition, STARTING, Severity, table};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::outputs::Outputs;
@@ -140,6 +140,7 @@ impl HealthMonitor {
         if conditions == self.conditions {
             return false;
         }
+        debug_assert!(conditions.iter().all(|one| table::has_row(one.name)), "no row for one of {conditions:?}");
         log_changes(&self.conditions, &conditions, &mut self.logged, outputs);
         set_gauges(&self.conditions, &conditions, outputs);
         self.conditions = conditions;

@@ -324,6 +324,9 @@ impl State {
             Command::HistoryTrim { bytes_max } => self.trim_history(at, *bytes_max),
             Command::HistoryExpire { bytes_max, expired } => self.history.expire(at, *bytes_max, *expired),
             Command::HistoryErase { namespace, path, is_prefix } => self.history.erase(at, namespace, path, *is_prefix),
+            Command::HistoryEraseUpTo { namespace, path, up_to } => {
+                self.erase_history_up_to(at, namespace.as_deref(), path, *up_to)
+            }
             Command::HistoryReseal { items } => self.history.reencrypt(items),
             Command::LockRenew(name) => self.vars.renew(at, name),
             Command::LocksExpire { locks } => self.vars.expire(at, locks),

@@ -743,6 +743,15 @@ commands! {
         /// The re-encrypted values, each with its key as the path.
         items: Vec<ReencryptedVar>,
     },
+    /// Like [`Command::HistoryErase`] for one variable or key, but is refused if it would erase a later version.
+    124 "VarApplyStateRequestType" HistoryEraseUpTo {
+        /// The variable's namespace, or `None` for a key.
+        namespace: Option<String>,
+        /// The path or the key.
+        path: String,
+        /// The number of the newest version that may be erased.
+        up_to: u64,
+    },
 }
 
 impl Command {

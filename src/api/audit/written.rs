@@ -58,6 +58,8 @@ impl WrittenObjects {
             Command::HistoryErase { namespace, path, is_prefix } => {
                 named([path]).within(namespace).by(if *is_prefix { "prefix" } else { "" })
             }
+            Command::HistoryEraseUpTo { namespace: Some(namespace), path, .. } => named([path]).within(namespace),
+            Command::HistoryEraseUpTo { namespace: None, path, .. } => named([path]),
             Command::KvHistoryErase { key, is_prefix } => named([key]).by(if *is_prefix { "prefix" } else { "" }),
             Command::AclUpsertTokens { tokens } => {
                 named(tokens.iter().map(|token| {

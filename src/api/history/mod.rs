@@ -289,7 +289,7 @@ pub(in crate::api) fn erase<M>(request: &Call<'_, M>, state: &State, ctx: &Ctx) 
 where
     M: RpcMethod<Request = EraseRequest>,
 {
-    let EraseRequest { path, recursive: is_prefix, write } = request.arguments()?;
+    let EraseRequest { path, recursive: is_prefix, write, up_to } = request.arguments()?;
     let scope = Scope::of::<M>((&write.auth_token, &write.namespace), state, ctx)?;
     let allows = |capability| match is_prefix {
         _ if scope.namespace == ALL_NAMESPACES => scope.access.acl.management,
@@ -306,6 +306,16 @@ where
         return Err(coded(400, "only a prefix can be erased in all namespaces"));
     } else {
         Command::HistoryErase { namespace: scope.namespace.to_owned(), path, is_prefix }
+    };
+    let command = match command {
+        _ if up_to > 0 && is_prefix => return Err(coded(400, "up-to is for one history, and not for a prefix")),
+        Command::HistoryErase { namespace, path, .. } if up_to > 0 => {
+            Command::HistoryEraseUpTo { namespace: Some(namespace), path, up_to }
+        }
+        Command::KvHistoryErase { key, .. } if up_to > 0 => {
+            Command::HistoryEraseUpTo { namespace: None, path: key, up_to }
+        }
+        unconditional => unconditional,
     };
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }

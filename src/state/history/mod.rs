@@ -10,6 +10,7 @@
 //! exactly one place for each row, which is not behind the row's true place; the totals are the sums over all versions.
 
 pub(in crate::state) mod backlog;
+mod erase;
 mod keys;
 pub(crate) mod losses;
 mod restore;

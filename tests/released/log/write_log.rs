@@ -193,6 +193,7 @@ pub fn entries() -> Vec<Entry> {
     protected_urls(&mut log);
     recorded_deletions(&mut log);
     key_histories(&mut log);
+    conditional_erasures(&mut log);
     log.entries
 }
 
@@ -1197,6 +1198,19 @@ fn consul_acls(log: &mut Log) {
     let sha256 = Bytes(digest(&SHA256, &saved).as_ref().into());
     log.push(Command::RestoreChunk(RestoreChunk { id: 96, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end: RestoreEnd { id: 96, sha256 }, min_index: 0 });
+}
+
+/// Erases a history, first with a condition that does not hold.
+fn conditional_erasures(log: &mut Log) {
+    let mut versioned = Versioned::default();
+    let set = VarOp { encrypted: Some(encrypted("key-history")), ..op(VarOpKind::Set, "erased") };
+    *versioned.command = Command::VarApply(VarApply { ops: vec![set] });
+    (versioned.terms.limits.versions, versioned.terms.limits.bytes) = (3, 1 << 20);
+    let numbers = [(); 3].map(|()| log.push(Command::VersionedFairly(versioned.clone())));
+    for up_to in [numbers[0], numbers[1]] {
+        log.push(Command::HistoryEraseUpTo { namespace: Some("default".into()), path: "erased".into(), up_to });
+    }
+    log.push(Command::HistoryEraseUpTo { namespace: None, path: "erased".into(), up_to: numbers[2] });
 }
 
 /// Makes versions of variables, removes them by number, room, age and request, re-encrypts one, and restores them.

@@ -134,9 +134,9 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
 
     DELETE "/v1/holdfast/fences" [WRITE] => vars::fences;
     GET "/v1/holdfast/history" [READ "newest"] => |ask| vars::deleted(ask, methods::VariablesDeleted);
-    DELETE "/v1/holdfast/history" [WRITE "recursive" "!prefix"] => vars::erase_history;
+    DELETE "/v1/holdfast/history" [WRITE "recursive" "up-to" "!prefix"] => vars::erase_history;
     GET "/v1/holdfast/history/*" [READ "version" "brief"], missing(NO_PATH) => vars::history;
-    DELETE "/v1/holdfast/history/*" [WRITE "recursive" "!version"], missing(NO_PATH) => vars::erase_history;
+    DELETE "/v1/holdfast/history/*" [WRITE "recursive" "up-to" "!version"], missing(NO_PATH) => vars::erase_history;
     GET "/v1/holdfast/locks" [READ] => |ask| ask.get(methods::LockList, Rendering::List("Locks"));
     GET DELETE "/v1/holdfast/lock/*" [READ WRITE], missing(NO_PATH) => vars::lock;
     GET "/v1/holdfast/heartbeat/:" [READ] => nodes::last_heartbeat;
@@ -165,7 +165,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
     DELETE "/v1/holdfast/consul/keys" [WRITE "prefix"] => consul::delete_keys;
     GET "/v1/holdfast/consul/deleted" [READ "newest"] => |ask| vars::deleted(ask, methods::KvDeleted);
     GET "/v1/holdfast/consul/history" [READ "key" "version" "brief"] => consul::history;
-    DELETE "/v1/holdfast/consul/history" [WRITE "key" "recursive" "!version"] => consul::erase_history;
+    DELETE "/v1/holdfast/consul/history" [WRITE "key" "recursive" "up-to" "!version"] => consul::erase_history;
     GET "/v1/holdfast/consul/key" [READ "key"] => consul::read_key;
     PUT POST DELETE "/v1/holdfast/consul/key" [WRITE "key" "cas" "flags" "!acquire" "!release" "!recurse"],
         size(Size::Value) => consul::write_key;

@@ -191,6 +191,14 @@ pub(super) fn is_recursive(ask: &RouteRequest<'_>) -> bool {
     ask.query.flag("recursive") && ask.query.text("recursive") != "false"
 }
 
+/// Returns the newest version that an erasure may take, or 0 for any.
+pub(super) fn up_to(ask: &RouteRequest<'_>) -> Result<u64, Refusal> {
+    match ask.query.guard("up-to", "can not parse up-to")? {
+        Some(0) => Err(refusal(400, "up-to must be the number of a version")),
+        given => Ok(given.unwrap_or(0)),
+    }
+}
+
 /// DELETE `/v1/holdfast/history/:path`. Without a path, it erases the history of a whole namespace.
 pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
     let path = ask.part(0).to_owned();
@@ -200,6 +208,6 @@ pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
     if !path.is_empty() && ask.query.guard("version", "can not parse version")?.is_some() {
         return Err(refusal(400, NO_SINGLE_ERASE));
     }
-    let arguments = EraseRequest { path, recursive: is_recursive(ask), write: ask.write() };
+    let arguments = EraseRequest { path, recursive: is_recursive(ask), write: ask.write(), up_to: up_to(ask)? };
     ask.call(methods::VariableHistoryErase, &arguments, Rendering::Empty(MetaHeaders::Write))
 }

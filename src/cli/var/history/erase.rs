@@ -27,7 +27,7 @@ fn erase(
     (space, path): (Space<'_>, &str),
     recursive: bool,
 ) -> Result<u64, Failure> {
-    let request = EraseRequest { path: path.to_owned(), recursive, write: space.write(context) };
+    let request = EraseRequest { path: path.to_owned(), recursive, write: space.write(context), up_to: 0 };
     let reply: GenericResponse =
         client.call(space.method(methods::VariableHistoryErase, methods::KvHistoryErase), &request)?;
     Ok(reply.meta.index)

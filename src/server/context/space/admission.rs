@@ -50,6 +50,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::CatalogDeregister { .. }
         | Command::FencesForget { .. }
         | Command::HistoryErase { .. }
+        | Command::HistoryEraseUpTo { .. }
         | Command::KvHistoryErase { .. }
         | Command::NodeDeregister { .. }
         | Command::NodesPurge { .. }

@@ -184,5 +184,10 @@ wire_structs! {
         /// Whether the path is a prefix, which may be empty. The namespace may then be `*`.
         recursive: bool = "Recursive",
         ..write: WriteRequest,
+        + {
+            /// The newest version that may be erased, or 0 for any. If a later one is no longer current, nothing is
+            /// erased, and the status is 409. Not for a prefix.
+            up_to: u64 = "UpTo",
+        }
     }
 }

@@ -35,7 +35,8 @@ def consul_token_and_addresses(page: Browser, _: Server) -> list[str]:
 
         visit('/ui/dc1/services')
         row_has(page, 'web', 'healthy')
-        page.see('1 of 1 service')
+        row_has(page, 'consul', 'healthy')
+        page.see('2 of 2 services')
         accessibility.check(page, 'consul-services')
         visit('/ui/dc1/services/web/instances')
         page.see('1 of 1 instance')

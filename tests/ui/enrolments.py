@@ -41,11 +41,11 @@ def holdfast(home: Path, *line: str, profile: str = 'admin') -> str:
 
 
 @contextlib.contextmanager
-def own_cluster(page: Browser) -> Iterator[Path]:
+def own_cluster(page: Browser, address: str = '') -> Iterator[Path]:
     """Runs a server from `holdfast init`, whose certificate the browser accepts. Yields the folder of its profiles."""
     with tempfile.TemporaryDirectory(prefix='holdfast-ui-cluster-') as folder:
         home = Path(folder)
-        holdfast(home, 'init', '--name', 'hf1', '--advertise', free_address(), '--dir', f'{home}/hf1')
+        holdfast(home, 'init', '--name', 'hf1', '--advertise', address or free_address(), '--dir', f'{home}/hf1')
         with Program('hf1', home / 'log') as server:
             server.start([HOLDFASTD, '-c', home / 'hf1/holdfastd.toml'])
             server.await_log('certificate renewed')

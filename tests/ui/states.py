@@ -49,6 +49,8 @@ def seed(leader: Server) -> list[View]:
     leader.api('PUT', '/v1/var/nightly?lock-acquire&owner=the-holder', {'Lock': {'TTL': '10m'}})
     session = leader.consul('PUT', '/v1/session/create', b'{"Name": "patroni", "TTL": "10m"}')['ID']
     leader.consul('PUT', f'/v1/kv/pg/leader?acquire={session}', b'pg-1')
+    leader.consul('PUT', '/v1/kv/old/key', b'v')
+    leader.consul('DELETE', '/v1/kv/old/key')
     other = leader.token_with('watcher', 'node { policy = "read" }')['AccessorID']
     return [
         View('/ui/', 'Stable for', 'Partial', 'operator:read'),
@@ -62,6 +64,7 @@ def seed(leader: Server) -> list[View]:
         View('/ui/locks', 'the-holder', 'Partial', 'No locks that you may see.'),
         View('/ui/consul', 'pg/', 'Partial', 'No keys that you may see.'),
         View('/ui/consul?key=pg/leader', 'Times acquired', 'Partial', 'No sessions that you may see.'),
+        View('/ui/consul?deleted=', 'old/key', 'Partial', 'No deleted keys that you may see.'),
         View('/ui/events', 'Policy written', 'Refused', 'node:read'),
         View('/ui/load', 'By calls', 'Refused', 'operator:read', needs_leader=False),
         View('/ui/access', 'watcher', 'Partial', 'only the policies that your token has'),
@@ -90,7 +93,7 @@ def expect(page: Browser, word: str, states: set[str], text: str, forbidden: str
         shown = until('a state', look)
     except AssertionError:
         raise AssertionError(f'not {word}, {states}, {text!r}, but {page.run(PANELS)}: {page.text()}') from None
-    claim = forbidden and re.search(forbidden, re.sub(r'\tHealthy\t', '', shown), re.MULTILINE)
+    claim = forbidden and re.search(forbidden, shown, re.MULTILINE)
     assert not claim, (claim, shown)
 
 

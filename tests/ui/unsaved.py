@@ -30,7 +30,7 @@ def edit(page: Browser, server: Server, path: str, token: str | None = None) -> 
 
 
 def new_on_an_existing_path(page: Browser, _: Server) -> list[str]:
-    """Creating replaces nothing, whether or not the token may read what is there."""
+    """Creating replaces nothing unasked, whether or not the token may read what is there."""
     with with_keys(page) as server:
         server.put('app/db', {'k': 'theirs', 'other': '1'})
         server.consul('PUT', '/v1/kv/a', b'theirs')
@@ -43,9 +43,11 @@ def new_on_an_existing_path(page: Browser, _: Server) -> list[str]:
             page.click('button', 'Create')
             page.see('app/db exists already')
             assert ('Save this choice' in page.text()) == (token is None)
+        assert items(server, 'app/db') == {'k': 'theirs', 'other': '1'}
+        page.element('tbody th', 'kboth changed')
         page.click('button', 'Save this choice')
         page.see('holdfast var get')
-        assert items(server, 'app/db') == {'k': 'theirs', 'other': '1'}
+        assert items(server, 'app/db') == {'k': 'mine', 'other': '1'}
         server.open(page, '/ui/consul?new=a', blind)
         page.click('button', 'Create')
         page.see('a exists already')
@@ -124,6 +126,7 @@ def sign_in_expires(page: Browser, server: Server) -> list[str]:
     page.type('dialog input', server.token)
     page.click('dialog button', 'Sign in')
     page.element('#who', 'Bootstrap')
+    page.until('return !document.body.innerText.includes("has expired")')
     page.click('button', 'Save')
     page.see('holdfast var get')
     assert items(server, 'unsaved/late') == {'k': 'typed'}

@@ -28,12 +28,13 @@ macro_rules! files {
 /// All files. The first is the page itself, which is served for every path below `/ui/` that names no file.
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "blanks.js" "check.js" "conflict.js" "consul/addresses.js" "consul/editor.js"
-    "consul/keys.js" "consul/value.js" "consul/view.js" "dom.js" "editor.js" "enrolments/listing.js"
-    "enrolments/view.js" "events.js" "history/deleted.js" "history/restore.js" "history/versions.js" "icon.svg"
-    "items.js" "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
-    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "search.js" "services/checks.js" "services/health.js"
-    "services/instances.js" "services/views.js" "session.js" "silence.js" "style.css" "tabs.js" "tree.js" "unsaved.js"
-    "variables.js" "windows.js" "words.js" "write.js"
+    "consul/entry.js" "consul/keys.js" "consul/removal.js" "consul/value.js" "consul/view.js" "dom.js" "editor.js"
+    "enrolments/listing.js" "enrolments/view.js" "events.js" "history/deleted.js" "history/restore.js"
+    "history/stores.js" "history/versions.js" "icon.svg" "items.js" "link.js" "list.js" "load.js" "locks.js" "main.js"
+    "metrics.js" "node.js" "nodes.js" "overview.js" "panel.js" "plot.js" "position.js" "problems.js" "rights.js"
+    "search.js" "services/checks.js" "services/health.js" "services/instances.js" "services/servers.js"
+    "services/views.js" "session.js" "silence.js" "style.css" "tabs.js" "tree.js" "unsaved.js" "variables.js"
+    "windows.js" "words.js" "write.js"
 };
 
 /// The path below which the page calls holdfast's API on the Consul port.

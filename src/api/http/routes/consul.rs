@@ -81,8 +81,12 @@ pub(super) fn erase_history(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.query.has("version") {
         return Err(refusal(400, vars::NO_SINGLE_ERASE));
     }
-    let arguments =
-        EraseRequest { path: required(ask, "key")?, recursive: vars::is_recursive(ask), write: ask.write(), up_to: vars::up_to(ask)? };
+    let arguments = EraseRequest {
+        path: required(ask, "key")?,
+        recursive: vars::is_recursive(ask),
+        write: ask.write(),
+        up_to: vars::up_to(ask)?,
+    };
     ask.call(methods::KvHistoryErase, &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 

@@ -139,6 +139,8 @@ const EXAMPLE = `namespace "default" {
 node { policy = "read" }
 `;
 
+const readPolicy = name => get(`/v1/acl/policy/${encodeURIComponent(name)}`, { accept: [404] });
+
 /** Writes or deletes a policy by check-and-set. Says the reply, or null if it no longer has `index`. */
 async function writePolicy(method, name, index, body) {
 	const reply = await call(method, `/v1/holdfast/policy/${encodeURIComponent(name)}?cas=${index}`, { body, accept: [409] });
@@ -180,7 +182,7 @@ function policyEditor(box, base) {
 	let { ModifyIndex: index, JobACL: job } = base;
 	box.shownIndex = index;
 	box.tell = theirs => {
-		news.textContent = theirs && theirs.ModifyIndex <= index ? '' : `Somebody else has ${theirs ? 'changed' : 'deleted'} this policy meanwhile.`;
+		news.textContent = theirs && theirs.ModifyIndex <= index ? '' : edit.news(theirs, 'policy');
 	};
 
 	async function send() {
@@ -188,12 +190,16 @@ function policyEditor(box, base) {
 		said.textContent = '';
 		other.replaceChildren();
 		let warnings = [];
-		await edit.save(async () => {
-			const written = await writePolicy('PUT', at, index, { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job });
-			index = written?.index ?? index;
+		const mine = { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job };
+		const isMine = theirs => theirs.Description === mine.Description && theirs.Rules === mine.Rules;
+		async function write(expected) {
+			const written = await writePolicy('PUT', at, expected, mine);
+			const theirs = written ? null : await readPolicy(at);
+			index = written?.index ?? (theirs && isMine(theirs) ? theirs.ModifyIndex : index);
 			warnings = written?.data?.Warnings ?? [];
-			return written === null || null;
-		}, async isRefused => {
+			return written ? null : { theirs };
+		}
+		await edit.saveOver({ write, base: { ModifyIndex: index }, isBase: () => false, isMine }, async isRefused => {
 			if (isRefused && isNew) throw new Error(`A policy named ${at} exists already, and was not changed. Choose another name.`);
 			if (isRefused) {
 				await showOther();
@@ -208,7 +214,7 @@ function policyEditor(box, base) {
 
 	/** Shows the version on the server. Saving stays refused until the user has chosen between the two. */
 	async function showOther() {
-		const { data: theirs } = await call('GET', `/v1/acl/policy/${encodeURIComponent(base.Name)}`, { accept: [404] });
+		const theirs = await readPolicy(base.Name);
 		function keepMine() {
 			[index, job] = theirs ? [theirs.ModifyIndex, theirs.JobACL] : [0, job];
 			el.requestSubmit(save);
@@ -224,9 +230,9 @@ function policyEditor(box, base) {
 	}
 
 	const drop = () => remove(`Delete the policy ${base.Name}?`, 'Tokens that have it lose what it grants, at once.', async () => {
-		if (await writePolicy('DELETE', base.Name, index) !== null) return edit.end();
+		if (await writePolicy('DELETE', base.Name, index) !== null || !await readPolicy(base.Name)) return edit.end();
 		await showOther();
-		throw new Error('Somebody else has changed or deleted it meanwhile. Look at it again first.');
+		throw new Error('Somebody else has changed it meanwhile. Look at it again first.');
 	});
 
 	const save = submit(isNew ? 'Create' : 'Save');

@@ -61,15 +61,18 @@ async function denial(method, path, secret) {
 		: new Refused(403, refusal(method, path, secret || token));
 }
 
-async function request(method, path, { body, signal, secret = token, timeout = TIMEOUT_MS } = {}) {
+async function request(method, path, { body, signal, secret = token, timeout = TIMEOUT_MS, isConsuls = false } = {}) {
 	// A browser resolves dots: a name in an address could send the request, and the token, to another call.
 	if (/\/\.\.?([/?]|$)/.test(path)) throw new Refused(400, 'No name may be “.” or “..”.');
-	const headers = secret ? { 'X-Nomad-Token': secret } : {};
+	// A browser sends no such header, which would look like a server that does not answer.
+	const [odd] = secret.match(/[^ -~]/u) ?? [];
+	if (odd) throw new Refused(400, `No token has the character ${odd} (U+${odd.codePointAt(0).toString(16).toUpperCase().padStart(4, '0')}). Copy the token again.`);
+	const headers = secret ? { [isConsuls ? 'X-Consul-Token' : 'X-Nomad-Token']: secret } : {};
 	const late = new AbortController();
 	const timer = setTimeout(() => late.abort(), timeout);
 	let reply;
 	try {
-		reply = await fetch(API + path, {
+		reply = await fetch(isConsuls ? path : API + path, {
 			method, headers, body: body === undefined || body instanceof Uint8Array ? body : JSON.stringify(body), cache: 'no-store',
 			signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
 		});
@@ -85,7 +88,7 @@ async function request(method, path, { body, signal, secret = token, timeout = T
 }
 
 /** The flags of Consul's keys have 64 bits. Those that a number cannot hold stay text. */
-const exactFlags = path => (path.startsWith('/v1/holdfast/consul/key?')
+const exactFlags = path => (/^\/v1\/holdfast\/consul\/(key|history)\?/.test(path)
 	? (name, value, context) => (name === 'Flags' && !Number.isSafeInteger(value) ? context?.source ?? `about ${value}` : value) : undefined);
 
 /** One call. Says {data, index, next, status, isStale}; `accept` lists codes that are no errors here. */

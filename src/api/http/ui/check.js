@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { form, h, mark, table } from './dom.js';
-import { historyPath } from './history/restore.js';
+import { variableStore } from './history/stores.js';
 import { session, spaced, varPath } from './session.js';
 
 // No variable ever has this index, and no node this ID.
@@ -12,7 +12,7 @@ const NOBODY = '00000000-0000-0000-0000-000000000000';
 
 const DEEDS = [
 	['Read the variable', 'variables:read', path => ['GET', varPath(path)]],
-	['Read its earlier versions', 'variables:history', path => ['GET', historyPath(path, `?version=${NEVER}`)]],
+	['Read its earlier versions', 'variables:history', path => ['GET', variableStore.historyPath(path, { version: NEVER })]],
 	['Write the variable', 'variables:write', path => ['PUT', varPath(path, NEVER), { Items: { check: 'check' } }]],
 	['Delete the variable, break its lock', 'variables:destroy', path => ['DELETE', varPath(path, NEVER)]],
 	['See the services', 'read-job', () => ['GET', spaced('/v1/services')]],

@@ -15,12 +15,12 @@ function difference(a = '', b = '') {
 
 /**
  * `base` is what both versions began with: what only one side has changed is chosen already. Without it, the user meant to
- * create the variable, and what the server has is chosen. `theirs` is the variable on the server, null when it was removed:
+ * create the variable, and began with `defaults`. `theirs` is the variable on the server, null when it was removed:
  * then all of `mine` is chosen. `save(items)` writes the choice.
  */
-export function conflict({ path, base, mine, theirs, save, back }) {
+export function conflict({ path, base, defaults, mine, theirs, save, back }) {
 	const there = { __proto__: null, ...theirs?.Items };
-	const before = { __proto__: null, ...theirs && base };
+	const before = { __proto__: null, ...theirs && (base ?? defaults) };
 	const names = [...new Set([...Object.keys(mine), ...Object.keys(there)])].sort();
 	const picks = new Map();
 
@@ -34,7 +34,7 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 
 	const body = names.map(name => {
 		if (mine[name] === there[name]) return h('tr', { class: 'quiet' }, rowHead(withBlanks(name)), h('td', { colspan: 2 }, version(mine[name])));
-		const isTheirs = base ? mine[name] === before[name] : name in there;
+		const isTheirs = mine[name] === before[name];
 		return h('tr', null, rowHead(withBlanks(name), !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed'), difference(mine[name], there[name])),
 			side(name, mine, 'yours', !isTheirs), side(name, there, 'on the server', isTheirs));
 	});

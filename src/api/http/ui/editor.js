@@ -75,6 +75,6 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 
 	/** Somebody has written the variable meanwhile. */
 	return now => {
-		news.textContent = edit.isSaving || sameItems(now?.Items, old?.Items) ? '' : `Somebody else has ${now ? 'changed' : 'deleted'} this variable meanwhile. When you save, you see both versions.`;
+		news.textContent = sameItems(now?.Items, old?.Items) ? '' : edit.news(now, 'variable');
 	};
 }

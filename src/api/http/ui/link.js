@@ -22,12 +22,18 @@ const OF_LINK = {
 };
 
 /**
+ * Returns the word for the process that serves the page.
+ * @param {{ Agent?: boolean } | null | undefined} relay
+ */
+export const roleOf = relay => (!relay ? 'server' : relay.Agent ? 'agent' : 'relay');
+
+/**
  * Returns the link's status and fault for the reply of Holdfast.Health.
- * @param {{ Conditions: Condition[] | null, Relay?: object }} health
+ * @param {{ Conditions: Condition[] | null, Relay?: { Agent?: boolean } }} health
  * @returns {[string, string]}
  */
 function statusOf({ Conditions: conditions, Relay: relay }) {
-	const subject = relay ? 'This relay' : 'This server';
+	const subject = `This ${roleOf(relay)}`;
 	const worst = conditions?.find(one => one.Severity === 'unavailable');
 	if (worst?.Name === 'no_leader') return ['leaderless', `${subject} knows no leader. Nothing can be changed until it does.`];
 	if (worst) return ['unavailable', `${subject} is unavailable: ${worst.Cause}.`];

@@ -15,6 +15,7 @@ import { node } from './node.js';
 import { nodes } from './nodes.js';
 import { overview } from './overview.js';
 import { Panel, panels } from './panel.js';
+import { keepPosition, restorePosition } from './position.js';
 import { services } from './services/views.js';
 import { exchange, joinTabs, session, signIn, signOut, start } from './session.js';
 import { askToDiscard, hasUnsaved, holdsText, leaveEdits } from './unsaved.js';
@@ -59,7 +60,8 @@ function enterNamespace() {
 }
 
 /** Shows what the address says. What the last view had under way ends first. */
-function show(isFirst) {
+function show(isFirst, isReturn) {
+	keepPosition(shownAddress);
 	shown.abort();
 	shown = new AbortController();
 	// A question that the last view asked must not be answered in another namespace.
@@ -86,8 +88,9 @@ function show(isFirst) {
 	document.title = `${title} · holdfast`;
 	if (isFirst) return;
 	if (!isSame) scrollTo(0, 0);
+	if (isReturn) restorePosition(shownAddress, shown.signal);
 	// The screen reader goes on at the new heading.
-	root.querySelector('h1').focus({ preventScroll: isSame });
+	root.querySelector('h1').focus({ preventScroll: isSame || isReturn });
 }
 
 /** In place of any view that would only be refused. */
@@ -114,7 +117,7 @@ document.addEventListener('remembered', () => { shownAddress = addressNow(); });
 addEventListener('popstate', async () => {
 	// The link that skips to the content changes only the fragment.
 	if (addressNow() === shownAddress) return;
-	if (!hasUnsaved()) return show();
+	if (!hasUnsaved()) return show(false, true);
 	// The browser has left the editor's address already.
 	history.pushState(null, '', shownAddress);
 	if (!document.querySelector('dialog') && await askToDiscard()) history.back();
@@ -156,7 +159,10 @@ function identify() {
 		if (session.acl && !hasToken()) joinTabs();
 	}, enter);
 }
-document.addEventListener('signedin', identify);
+document.addEventListener('signedin', () => {
+	for (const fault of main.querySelectorAll('.fault')) fault.textContent = '';
+	identify();
+});
 document.addEventListener('expired', () => {
 	signIn('Your token has expired or was deleted. What you typed is still there: sign in, and save it again.');
 	joinTabs();

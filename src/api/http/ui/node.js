@@ -6,7 +6,7 @@ import { isDrained, stateOf } from './nodes.js';
 import { Panel, stateMark } from './panel.js';
 import { caller } from './rights.js';
 import { isNomad, nodeHealth, nodeServices } from './services/instances.js';
-import { watchSilence } from './silence.js';
+import { watchFailing, watchSilence } from './silence.js';
 import { clock, duration, sorted, span, time } from './words.js';
 
 export function node({ root, parts: [id], signal }) {
@@ -71,14 +71,14 @@ export function node({ root, parts: [id], signal }) {
 	}
 
 	/** The node, and its row among the silent nodes: undefined until the first answer, and null for none. */
-	const known = { node: undefined, silent: undefined };
+	const known = { node: undefined, silent: undefined, check: undefined };
 
 	let health;
 
 	function show() {
 		if (!known.node || known.silent === undefined) return;
 		const silent = known.node.Status === 'ready' ? known.silent : null;
-		const one = { ...known.node, Silence: silent?.Silence, SilentSince: silent?.Since };
+		const one = { ...known.node, Silence: silent?.Silence, SilentSince: silent?.Since, Check: known.check };
 		heard.on ||= caller.isConsul || whileShown(signal, async turn => {
 			// Only the leader hears the nodes.
 			if (link.fault) heard.textContent = 'unknown';
@@ -103,6 +103,10 @@ export function node({ root, parts: [id], signal }) {
 	panel.watch(api, one => { known.node = one; show(); });
 	watchSilence(signal, { prefix: id }, nodes => {
 		known.silent = nodes ? nodes[0] ?? null : known.silent ?? null;
+		show();
+	});
+	watchFailing(signal, { prefix: id }, nodes => {
+		if (nodes) known.check = nodes[0]?.Status;
 		show();
 	});
 	return 'Node';

@@ -6,23 +6,26 @@ import { matching, virtual } from './list.js';
 import { Panel, stateMark } from './panel.js';
 import { caller } from './rights.js';
 import { searchField } from './search.js';
-import { watchSilence } from './silence.js';
+import { watchFailing, watchSilence } from './silence.js';
 import { count, plural } from './words.js';
 
 const order = new Intl.Collator('en', { numeric: true });
 
 const POLL_MS = 5000;
 
+const isUp = one => one.Status === 'ready' && !one.Silence;
+
 const STATES = {
 	all: ['All', () => true],
-	up: ['Up', one => one.Status === 'ready' && !one.Silence],
-	down: ['Down', one => one.Status !== 'ready' || one.Silence],
+	up: ['Up', isUp],
+	down: ['Down', one => !isUp(one)],
+	checks: ['Check fails', one => isUp(one) && ['critical', 'warning'].includes(one.Check)],
 	draining: ['Draining', one => one.isDrained],
 	ineligible: ['Ineligible', one => one.SchedulingEligibility === 'ineligible'],
 };
 
 // The list stays while one looks at a node, and so does its position for the same search.
-const kept = { nodes: new Map(), silence: new Map(), sorted: [], search: '', top: 0 };
+const kept = { nodes: new Map(), Silence: new Map(), Check: new Map(), sorted: [], search: '', top: 0 };
 
 /** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
 export function isDrained(one) {
@@ -35,21 +38,24 @@ export function isDrained(one) {
 function entry(node) {
 	const address = node.Address ?? node.HTTPAddr.replace(/:\d+$/, '');
 	const { ID, Name, Status, Drain, SchedulingEligibility, NodeClass, NodePool, Datacenter } = node;
-	return withSilence({ ID, Name, Status, Drain, SchedulingEligibility, isDrained: isDrained(node), shown: [address, NodeClass || '–', NodePool || '–', Datacenter, ID.slice(0, 8)] });
+	return withHealth({ ID, Name, Status, Drain, SchedulingEligibility, isDrained: isDrained(node), shown: [address, NodeClass || '–', NodePool || '–', Datacenter, ID.slice(0, 8)] });
 }
 
 /**
- * Returns a copy of an entry with its present silence, and with the text that the search looks at.
+ * Returns a copy of an entry with its present silence and worst check, and with the text that the search looks at.
  * @param {{ ID: string, Name: string, shown: string[] }} old
  */
-function withSilence(old) {
-	const one = { ...old, Silence: kept.silence.get(old.ID) };
+function withHealth(old) {
+	const one = { ...old, Silence: kept.Silence.get(old.ID), Check: kept.Check.get(old.ID) };
 	return { ...one, text: [one.Name, stateOf(one)[1], ...one.shown, one.ID].join('\n').toLowerCase() };
 }
 
 export function stateOf(node) {
 	if (node.Status !== 'ready') return ['bad', node.Status || 'unknown'];
 	if (node.Silence) return ['bad', node.Silence];
+	if (node.Check === 'critical') return ['bad', 'check critical'];
+	if (node.Check === 'warning') return ['warn', 'check warning'];
+	if (node.Check) return ['planned', node.Check];
 	if (node.Drain) return ['warn', 'draining'];
 	if (node.isDrained) return ['warn', 'drained'];
 	return node.SchedulingEligibility === 'ineligible' ? ['warn', 'ineligible'] : ['good', 'up'];
@@ -100,18 +106,18 @@ export function nodes({ root, query, signal }) {
 		if (!signal.aborted) draw();
 	}
 
-	// The first list waits for this, so that no silent node is shown as up.
-	const hasSilence = new Promise(done => watchSilence(signal, {}, silent => {
+	// The first list waits for these, so that no silent or failing node is shown as up.
+	const hasHealth = [[watchSilence, 'Silence', 'Silence'], [watchFailing, 'Check', 'Status']].map(([watch, name, from]) => new Promise(done => watch(signal, {}, rows => {
 		done();
-		if (!silent) return;
-		kept.silence = new Map(silent.map(one => [one.ID, one.Silence]));
-		const changed = [...kept.nodes.values()].filter(one => one.Silence !== kept.silence.get(one.ID));
-		for (const one of changed) kept.nodes.set(one.ID, withSilence(one));
+		if (!rows) return;
+		kept[name] = new Map(rows.map(one => [one.ID, one[from]]));
+		const changed = [...kept.nodes.values()].filter(one => one[name] !== kept[name].get(one.ID));
+		for (const one of changed) kept.nodes.set(one.ID, withHealth(one));
 		if (changed.length) change();
-	}));
+	})));
 
 	async function load(turn) {
-		const [reply] = await Promise.all([read('/v1/nodes', { signal: turn }), hasSilence]);
+		const [reply] = await Promise.all([read('/v1/nodes', { signal: turn }), ...hasHealth]);
 		kept.nodes = new Map(reply.data.map(one => [one.ID, entry(one)]));
 		change();
 		panel.loaded(reply);

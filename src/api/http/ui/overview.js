@@ -2,19 +2,24 @@
 
 import { get, isFinal, link, pause, serverNow, watch, whileShown } from './api.js';
 import { command, facts, fill, h, linkTo, mark, rows, table } from './dom.js';
+import { roleOf } from './link.js';
 import { metrics } from './metrics.js';
 import { Panel, stateMark } from './panel.js';
 import { plot } from './plot.js';
 import { problems } from './problems.js';
 import { serviceSentence } from './services/health.js';
 import { seesAll, session } from './session.js';
-import { watchSilence } from './silence.js';
+import { watchFailing, watchSilence } from './silence.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
 const UNKNOWN = 'unknown';
 /** LastContact of a server that was never heard is Go's longest duration, 292 years. */
 const NEVER_MS = 9e12;
+/** A fact whose answer takes longer is no longer current. A server holds a request for seconds while it seeks a leader. */
+const LATE_MS = 3000;
+/** The facts from which the problems follow. */
+const PARTS = ['health', 'reports', 'down', 'silent', 'failing', 'services'];
 
 export function overview({ root, signal }) {
 	const { relay } = session;
@@ -33,16 +38,29 @@ export function overview({ root, signal }) {
 	const activity = new Panel({ signal }, h('div', { class: 'plots' }, plots.map(one => one.el)));
 	const cluster = new Panel({ signal }, view.el);
 	const itself = new Panel({ signal }, own);
+	const findings = new Panel({ signal }, list);
 	root.append(
-		h('section', null, verdict, summary, list),
+		h('section', { class: 'findings' }, verdict, summary, findings.el),
 		h('section', { 'aria-label': 'Recent activity' }, activity.el),
 		h('section', null, h('h2', null, 'Servers'), cluster.el),
-		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), itself.el));
+		h('section', null, h('h2', null, `This ${roleOf(relay)}`), itself.el));
 
 	// A polled fact is undefined until the first answer, and null while it cannot be had.
-	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, silent: undefined, services: undefined };
+	const known = {};
+	// Nomad knows no conditions, and no health of services.
+	const parts = PARTS.filter(fact => !relay?.FrontsNomad || !['reports', 'services'].includes(fact));
 	/** Why a fact cannot be had. */
 	const failures = {};
+	/** The last answer for each fact, unless it was refused since. A problem stays listed until it is known to be gone. */
+	const last = {};
+	/** The facts that no leader has confirmed. */
+	const unconfirmed = new Set();
+
+	function learn(fact, value, failure) {
+		[known[fact], failures[fact]] = [value, failure];
+		if (value || (failure && isFinal(failure))) last[fact] = value;
+		if (!signal.aborted) draw();
+	}
 	let before = null;
 
 	function draw() {
@@ -55,25 +73,34 @@ export function overview({ root, signal }) {
 		// Who may not see the health, or gets none without a leader, sees at least the members.
 		const members = known.seen?.Members;
 		const servers = health?.Servers ?? members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status })) ?? [];
+		// The members are known without a leader, so they are newer than a health that is left from before.
+		const statusOf = one => members?.find(each => each.Name === one.Name)?.Status ?? one.SerfStatus;
+		const judged = health || !last.health ? servers : last.health.Servers.map(one => ({ ...one, SerfStatus: statusOf(one) }));
 		// A server that may not report on the others reports on itself.
-		const reports = known.reports?.Servers ?? (link.health && !relay ? [link.health] : []);
-		const isMany = [known.down, known.silent].some(nodes => nodes?.length === MANY);
-		const found = isSilent ? [] : problems({ ...known, isMany, own: relay && link.health, reports, members, relay, servers, reading, before, hasNamespaces: session.namespaces.length > 1, now });
-		// Nomad knows no health of services.
-		const services = relay?.FrontsNomad ? { Partial: false } : known.services;
-		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
-			: link.fault ? ['bad', link.fault]
-				: [health, known.reports, known.down, known.silent, services].includes(undefined) ? ['', 'Loading …']
-					: !health?.Healthy ? ['', 'The health of the cluster is unknown']
-						: services && !services.Partial ? ['good', 'Healthy'] : ['', 'No problem that you can see'];
+		const itsOwn = link.health && !relay ? [link.health] : [];
+		const reports = known.reports?.Servers ?? [...itsOwn, ...last.reports?.Servers.filter(one => one.Name !== itsOwn[0]?.Name) ?? []];
+		const isMany = (...lists) => lists.some(nodes => nodes?.length === MANY);
+		const found = problems({ ...last, health, isMany, own: relay && link.health, reports, members, relay, servers: judged, reading, before, hasNamespaces: session.namespaces.length > 1, now });
+		const outage = parts.map(fact => failures[fact]).find(failure => failure && !isFinal(failure));
+		const isLoading = parts.some(fact => known[fact] === undefined);
+		if (found.length && (outage || isLoading)) findings.keep();
+		if (outage) findings.failed(outage);
+		else if (!isLoading) findings.loaded({ isStale: unconfirmed.size > 0 });
+		const isWhole = parts.every(fact => known[fact]) && !known.services?.Partial;
+		const [level, said] = isSilent ? ['bad', link.fault]
+			: found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
+				: link.fault ? ['bad', link.fault]
+					: isLoading && !outage ? ['', 'Loading …']
+						: outage || unconfirmed.size || !health?.Healthy ? ['', 'The health of the cluster is unknown']
+							: isWhole ? ['good', 'Healthy'] : ['', 'No problem that you can see'];
 		if (verdict.textContent !== said) verdict.textContent = said;
 		verdict.className = `verdict ${level}`;
 		const up = activity.state === 'live' ? metrics.samples.at(-1)?.up : null;
 		const number = health?.Servers.length;
 		summary.textContent = [
-			relay && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
+			relay && !relay.Agent && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
 			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
-			health === null && link.health?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
+			health === null && link.health?.Status === 'ok' && `This ${roleOf(relay)} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
 			!link.fault && serviceSentence(known.services),
 			...(link.health?.Conditions ?? []).filter(one => one.Severity === 'notice').map(one => `Notice: ${one.Cause}. Remedy: ${one.Remedy}.`),
@@ -148,14 +175,13 @@ export function overview({ root, signal }) {
 	function poll(fact, path, every, { accept, onRefused, isWanted = () => true } = {}) {
 		whileShown(signal, async turn => {
 			try {
-				known[fact] = isWanted() ? await get(path, { signal: turn, accept }) : null;
-				failures[fact] = null;
-				draw();
+				const late = isWanted() && setTimeout(() => known[fact] && learn(fact, null, { message: 'The servers are slow to answer.' }), LATE_MS);
+				learn(fact, late ? await get(path, { signal: turn, accept }).finally(() => clearTimeout(late)) : null);
 				await pause(every, turn);
 			} catch (error) {
 				// The last answer says nothing about the present, after a failure or once the tab was hidden.
-				[known[fact], failures[fact]] = turn.aborted ? [undefined, null] : [null, error];
-				if (!signal.aborted) draw();
+				if (turn.aborted) learn(fact, undefined);
+				else learn(fact, null, error);
 				throw error;
 			}
 		}, error => isFinal(error) && onRefused?.());
@@ -172,22 +198,18 @@ export function overview({ root, signal }) {
 		poll('waiters', `/v1/holdfast/locks?namespace=*&filter=${encodeURIComponent('Waiters != 0')}`, 4000, { isWanted: () => mayAskLeader() && !metrics.latest?.value('raft.leader') });
 	}
 
-	watch(`/v1/nodes?per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
+	const follow = (fact, path, rest) => watch(path, {
 		signal,
-		rest: 3000,
-		onReply({ data: nodes }) {
-			known.down = nodes;
-			draw();
+		rest,
+		onReply({ data, isStale }) {
+			unconfirmed[isStale ? 'add' : 'delete'](fact);
+			learn(fact, data);
 		},
-		onError() {
-			known.down = null;
-			draw();
-		},
+		onError: failure => learn(fact, null, failure),
 	});
-	watchSilence(signal, { most: MANY }, nodes => { known.silent = nodes; draw(); });
-	if (!relay?.FrontsNomad) {
-		const show = summary => { known.services = summary; draw(); };
-		watch('/v1/holdfast/service-health?namespace=*', { signal, rest: 1000, onReply: ({ data }) => show(data), onError: () => show(null) });
-	}
+	follow('down', `/v1/nodes?per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, 3000);
+	if (!relay?.FrontsNomad) follow('services', '/v1/holdfast/service-health?namespace=*', 1000);
+	watchSilence(signal, { most: MANY }, (nodes, failure) => learn('silent', nodes, failure));
+	watchFailing(signal, { most: MANY }, (nodes, failure) => learn('failing', nodes, failure));
 	return 'Overview';
 }

@@ -24,13 +24,34 @@ const ABOVE = [
  */
 const faultsOf = conditions => (conditions ?? []).filter(one => one.Severity !== 'notice');
 
+/** The number of nodes with a failing check that get a row of their own. */
+const NAMED_NODES_MAX = 3;
+
+/**
+ * Returns the problems of the nodes whose own checks fail. A maintenance is none.
+ * @param {import('./silence.js').FailingNode[]} nodes
+ * @param {boolean} isMany Whether there may be more.
+ */
+function checkProblems(nodes, isMany) {
+	const critical = nodes.filter(node => node.Status === 'critical');
+	const all = [...critical, ...nodes.filter(node => node.Status === 'warning')];
+	const found = all.slice(0, NAMED_NODES_MAX).map(({ ID, Name, Check, Status }) => ({
+		level: 'warn', text: `Node ${Name || ID}: its check ${Check} ${Status === 'critical' ? 'is critical' : 'has a warning'}.`,
+		hint: Status === 'critical' ? 'No instance on this node gets traffic.' : 'Instances on this node still get traffic.',
+		command: /^\w[\w-]*$/.test(ID) ? `holdfast node status ${ID}` : 'holdfast node list', href: `/ui/clients/${encodeURIComponent(ID)}`, action: 'Show the output',
+	}));
+	const more = all.length - found.length;
+	const text = `${isMany ? 'At least ' : ''}${plural(more, 'more node has', 'more nodes have')} a check that does not pass.`;
+	return more ? [...found, { level: 'warn', text, hint: 'Only the worst are named here.', command: 'holdfast node list', href: '/ui/clients?state=checks' }] : found;
+}
+
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ relay, own, reports, health, servers, members, reading, before, down, silent, isMany, services, hasNamespaces, now }) {
+export function problems({ relay, own, reports, health, servers, members, reading, before, down, silent, failing, isMany, services, hasNamespaces, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 	// The metrics are those of the process that serves the page.
 	const sayOwn = (level, ...texts) => say(level, ...texts.map(text => (relay
-		? text.replace(/(This|the) server\b/, '$1 relay').replace('holdfastd', 'holdfast-relay').replace('doctor', 'doctor -c /etc/holdfast/relay.toml') : text)));
+		? text.replace(/(This|the) server\b/, `$1 ${relay.Agent ? 'agent' : 'relay'}`).replace('holdfastd', 'holdfast-relay').replace('doctor', 'doctor -c /etc/holdfast/relay.toml') : text)));
 
 	for (const one of faultsOf(own?.Conditions)) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
 	for (const { Name, Conditions } of reports) {
@@ -58,15 +79,20 @@ export function problems({ relay, own, reports, health, servers, members, readin
 	// The two lists are read at different times, so a node that has just gone down may be in both.
 	const lost = [...new Map([...silent ?? [], ...down ?? []].map(node => [node.ID, node])).values()];
 	const cause = lost.length && lost.every(node => !node.Silence) ? 'The servers received no heartbeat in time.' : 'The servers no longer hear from the agent.';
+	const stranded = services?.NodeDown ? `, with ${plural(services.NodeDown, 'instance')}` : '';
 	if (lost.length) {
 		const nameOf = node => node.Name || node.ID;
 		const names = lost.slice(0, 3).map(node => (node.Silence ? `${nameOf(node)} (${node.Silence})` : nameOf(node))).join(', ');
-		say('warn', lost.length === 1 ? `Node ${nameOf(lost[0])} is ${lost[0].Silence ?? 'down'}.` : `${count(lost.length)}${isMany ? ' or more' : ''} nodes are down: ${names}${lost.length > 3 ? ' …' : ''}`,
+		say('warn', lost.length === 1 ? `Node ${nameOf(lost[0])} is ${lost[0].Silence ?? 'down'}${stranded}.` : `${count(lost.length)}${isMany(down, silent) ? ' or more' : ''} nodes are down${stranded}: ${names}${lost.length > 3 ? ' …' : ''}`,
 			cause, 'holdfast node list', '/ui/clients?state=down');
 	} else if ((!down || !silent) && !relay && reading?.nodesDown()) {
 		// Without the right to list nodes, the metrics still tell their number.
-		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, cause, 'holdfast node list');
+		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down${stranded}.`, cause, 'holdfast node list');
+	} else if (stranded) {
+		say('warn', `${plural(services.NodeDown, 'instance is on a node that is', 'instances are on nodes that are')} down.`, 'The servers no longer hear from the agent.', 'holdfast service list', '/ui/services?any=true&state=failing');
 	}
+	const lostIds = new Set(lost.map(node => node.ID));
+	found.push(...checkProblems((failing ?? []).filter(node => !lostIds.has(node.ID)), isMany(failing)));
 	if (services) found.push(...serviceProblems(services, hasNamespaces));
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));
 }

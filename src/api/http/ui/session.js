@@ -38,17 +38,20 @@ export async function start() {
 			forget();
 		}
 	}
-	const names = (await list('/v1/namespaces?stale')).map(one => one.Name).sort();
+	const names = (await list('/v1/namespaces?stale&with-variables')).map(one => one.Name).sort();
 	// Without ACLs everybody sees the default namespace.
 	if (!hasToken()) session.acl = !names.length || await get('/v1/agent/self').then(own => own.config.ACL.Enabled, error => {
 		if (error.status !== 403) throw error;
 		return true;
 	});
 	session.isBlind = session.acl && !hasToken() && !(await list('/v1/acl/policies?stale')).length;
-	// A token with rules only for variables is shown no namespace, but its variables name theirs.
-	if (hasToken() && !session.isManager) {
-		const variables = await get('/v1/vars?stale&namespace=*&per_page=200').catch(() => []);
-		names.push(...new Set(variables.map(one => one.Namespace).filter(name => !names.includes(name))));
+	// Nomad shows no namespace to a token with rules only for variables, and a variable's namespace need not exist.
+	const asksVariables = hasToken() && !session.isManager && (session.relay?.FrontsNomad || !names.length);
+	while (asksVariables) {
+		const filter = names.map(name => `Namespace != ${JSON.stringify(name)}`).join(' and ');
+		const [other] = await get(`/v1/vars?${new URLSearchParams({ stale: '', namespace: '*', per_page: 1, filter })}`).catch(() => []);
+		if (!other || names.includes(other.Namespace)) break;
+		names.push(other.Namespace);
 	}
 	if (names.length) session.namespaces = names.sort();
 }
@@ -105,12 +108,14 @@ export async function signIn(text = 'The token is kept for this tab only. Closin
 	const done = await ask({
 		title: 'Sign in', text, action: 'Sign in', body: [field('Secret ID of the token', secret), sources],
 		async send() {
+			// Mails and chats put quotes around a token.
+			const typed = secret.value.replace(/^[\s"'`\p{Quotation_Mark}\p{Cf}]+|[\s"'`\p{Quotation_Mark}\p{Cf}]+$/gu, '');
 			// A server needs a leader only for a token that it does not know, since that may be new.
-			const { status } = await call('GET', '/v1/acl/token/self?stale', { secret: secret.value.trim(), accept: [403] }).catch(error => {
+			const { status } = await call('GET', '/v1/acl/token/self?stale', { secret: typed, accept: [403] }).catch(error => {
 				throw error.isLeaderless ? new Error('This token cannot be checked without a leader: it is wrong, or too new for this server.') : error;
 			});
 			if (status === 403) throw new Error('The servers do not know this token. It may have expired.');
-			setToken(secret.value.trim());
+			setToken(typed);
 		},
 	});
 	if (done) signedIn();

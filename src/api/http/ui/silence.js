@@ -1,19 +1,26 @@
-// The nodes that are ready although their agent is silent or stopped. That changes without an event, so it is polled.
+// The nodes that are ready although their agent is silent or stopped, or a check of their own fails. Neither has an
+// event, so both are polled.
 
 import { pause, read, whileShown } from './api.js';
 import { isNomad } from './services/instances.js';
 
-/** @typedef {{ ID: string, Name: string, Silence: string, Since: number }} SilentNode */
+/**
+ * @typedef {{ ID: string, Name: string, Silence: string, Since: number }} SilentNode
+ * @typedef {{ ID: string, Name: string, Check: string, Status: string }} FailingNode
+ */
 
 const POLL_MS = 2000;
 
 /**
- * Keeps up with the silent nodes. A poll asks for one row, and for the others only if the index has changed.
- * @param {AbortSignal} signal
- * @param {{ prefix?: string, most?: number }} limits The start of the IDs, and the number of rows; 0 for all.
- * @param {(nodes: SilentNode[] | null) => void} onNodes Gets null while the nodes cannot be had.
+ * Returns a function that keeps up with a list. A poll asks for one row, and for the others only if the index has
+ * changed. The function takes the start of the IDs and the number of rows, which is 0 for all. `onNodes` gets null and
+ * the reason while the nodes cannot be had.
+ * @template Row
+ * @param {string} path
+ * @returns {(signal: AbortSignal, limits: { prefix?: string, most?: number },
+ *   onNodes: (nodes: Row[] | null, failure?: import('./panel.js').Failure) => void) => void}
  */
-export function watchSilence(signal, { prefix = '', most = 0 }, onNodes) {
+const watcherOf = path => (signal, { prefix = '', most = 0 }, onNodes) => {
 	if (isNomad()) {
 		onNodes([]);
 		return;
@@ -21,7 +28,7 @@ export function watchSilence(signal, { prefix = '', most = 0 }, onNodes) {
 	let seen = -1;
 	whileShown(signal, async (/** @type {AbortSignal} */ turn) => {
 		/** @param {number} rows */
-		const page = rows => read(`/v1/holdfast/silent-nodes?prefix=${encodeURIComponent(prefix)}&per_page=${rows}`, { signal: turn });
+		const page = rows => read(`${path}?prefix=${encodeURIComponent(prefix)}&per_page=${rows}`, { signal: turn });
 		const first = await page(1);
 		if (first.index !== seen) {
 			const reply = first.next ? await page(most) : first;
@@ -30,8 +37,14 @@ export function watchSilence(signal, { prefix = '', most = 0 }, onNodes) {
 			onNodes(reply.data ?? []);
 		}
 		await pause(POLL_MS, turn);
-	}, () => {
+	}, (/** @type {import('./panel.js').Failure} */ failure) => {
 		seen = -1;
-		onNodes(null);
+		onNodes(null, failure);
 	});
-}
+};
+
+/** @type {ReturnType<typeof watcherOf<SilentNode>>} */
+export const watchSilence = watcherOf('/v1/holdfast/silent-nodes');
+
+/** @type {ReturnType<typeof watcherOf<FailingNode>>} */
+export const watchFailing = watcherOf('/v1/holdfast/failing-node-checks');

@@ -20,6 +20,11 @@ export class Edit {
 	/** @type {() => string} */
 	#name;
 	#saved = '';
+	/**
+	 * The saves that have failed. One whose answer was lost may have been applied.
+	 * @type {{ name: string, index: number, isMine: (theirs: any) => boolean }[]}
+	 */
+	#unanswered = [];
 
 	/**
 	 * @param {HTMLElement} el The form, with its fields filled in.
@@ -85,13 +90,38 @@ export class Edit {
 	 * @param {(conflict: { theirs: V | null } | null) => unknown} then
 	 */
 	saveOver({ write, base, isBase, isMine }, then) {
+		const index = base?.ModifyIndex ?? 0;
+		/** @param {V} theirs */
+		const isHarmless = theirs => (base && isBase(theirs)) || (!isMine(theirs) && this.#sent(theirs).some(one => one.index === index));
 		return this.save(async () => {
-			let found = await write(base?.ModifyIndex ?? 0);
-			// A lock that came and went has changed only the index.
-			if (base && found?.theirs && isBase(found.theirs)) found = await write(found.theirs.ModifyIndex);
-			// An earlier save may have succeeded although its answer was lost.
-			return found?.theirs && isMine(found.theirs) ? null : found;
+			const attempt = { name: this.#name(), index, isMine };
+			this.#unanswered.push(attempt);
+			let found = await write(index);
+			// A lock that came and went has changed only the index, and an earlier attempt may have succeeded.
+			if (found?.theirs && isHarmless(found.theirs)) found = await write(found.theirs.ModifyIndex);
+			const conflict = found?.theirs && isMine(found.theirs) ? null : found;
+			this.#unanswered = conflict ? this.#unanswered.filter(one => one !== attempt) : [];
+			return conflict;
 		}, then);
+	}
+
+	/**
+	 * Returns the failed saves that would have written this version.
+	 * @param {object} theirs
+	 */
+	#sent(theirs) {
+		return this.#unanswered.filter(one => one.name === this.#name() && one.isMine(theirs));
+	}
+
+	/**
+	 * Returns the notice that the server has another version than the one with which the edit began.
+	 * @param {object | null | undefined} theirs
+	 * @param {string} noun
+	 */
+	news(theirs, noun) {
+		if (this.isSaving) return '';
+		if (theirs && this.#sent(theirs).length) return 'Your last save has arrived, although its answer was lost.';
+		return `Somebody else has ${theirs ? 'changed' : 'deleted'} this ${noun} meanwhile. When you save, you see both versions.`;
 	}
 
 	/** @param {string} reason */

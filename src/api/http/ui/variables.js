@@ -3,7 +3,8 @@
 import { follow, pause, read, serverNow } from './api.js';
 import { ask, command, crumbs, fill, goTo, h, ticking } from './dom.js';
 import { editor } from './editor.js';
-import { deleted } from './history/deleted.js';
+import { deletedList } from './history/deleted.js';
+import { variableStore } from './history/stores.js';
 import { Versions } from './history/versions.js';
 import { itemTable } from './items.js';
 import { Panel } from './panel.js';
@@ -19,7 +20,6 @@ const LISTED = { what: 'variables', only: 'for which you have the permission var
 
 const TITLES = new Map([['new', 'New variable'], ['deleted', 'Deleted variables']]);
 
-let revealed = false;
 /** How far the side with the tree is scrolled. */
 let sideTop = 0;
 
@@ -48,7 +48,7 @@ export function variables({ root, parts: [kind, ...rest], signal }) {
 	signal.addEventListener('abort', () => { sideTop = column.scrollTop; });
 
 	if (kind === 'new') editor(detail, null);
-	else if (kind === 'deleted') deleted(detail, signal);
+	else if (kind === 'deleted') detail.append(crumbs('/ui/variables', 'Variables', 'narrow'), h('div', { class: 'view' }, h('h1', null, chosen), deletedList(variableStore, '', signal)));
 	else if (path) viewer(detail, path, signal);
 	else detail.append(h('p', { class: 'empty' }, 'Choose a variable.'));
 
@@ -83,11 +83,12 @@ export function variables({ root, parts: [kind, ...rest], signal }) {
 function viewer(section, path, signal) {
 	let tell = null;
 	let now = null;
+	let revealed = false;
 	const box = h('div');
 	const panel = new Panel({ signal }, box);
 	// The editor is outside the panel, so that no refusal hides what was typed.
 	const editing = h('div');
-	const versions = hasHistory() ? new Versions(path, signal, () => now && !tell && draw()) : null;
+	const versions = hasHistory() ? new Versions(variableStore, path, signal, () => now && !tell && draw()) : null;
 	const reveal = h('button', { onclick: () => { revealed = !revealed; draw(); } }, 'Show values');
 	const title = h('h1', null, path);
 	const head = h('div', null, crumbs(withSearch('/ui/variables'), 'Variables', 'narrow'), h('div', { class: 'title' }, title,
@@ -121,14 +122,10 @@ function viewer(section, path, signal) {
 	async function remove() {
 		// The view goes on following the variable behind the dialog.
 		const [index, write] = [now.ModifyIndex, writerOf(path)];
-		const isKept = versions && !versions.isOff;
-		const way = !isKept ? 'Its items are deleted permanently.'
-			: versions.mayRead ? 'Its versions are kept for a limited time, and “Deleted variables” leads to them.'
-				: `You ${versions.mayRead === false ? 'cannot' : 'may be unable to'} bring it back: that needs the permission variables:history.`;
 		const done = await ask({
 			title: `Delete ${path}?`, danger: true, action: 'Delete',
-			text: `${way} If somebody has changed it since you read it, it stays.`,
-			body: isKept && versions.mayRead ? h('p', { class: 'quiet' }, 'To erase the versions too, open it there afterwards.') : null,
+			text: `${versions?.fate ?? 'Its items are deleted permanently.'} If somebody has changed it since you read it, it stays.`,
+			body: versions?.keepsDeleted ? h('p', { class: 'quiet' }, 'To erase the versions too, open it there afterwards.') : null,
 			send: () => write(index, null).then(refuseConflict),
 		});
 		if (done && !signal.aborted) goTo(withSearch('/ui/variables'), true);

@@ -41,7 +41,8 @@ export function writerOf(path) {
 		if (status !== 409) return null;
 		// The answer lacks the items for a token that may not read them.
 		const theirs = await get(api, { accept: [404] }).catch(error => { throw unreadable(path, index, error); });
-		if (!theirs?.ModifyIndex) return { theirs: null };
+		// An earlier attempt may have succeeded although its answer was lost.
+		if (!theirs?.ModifyIndex) return items && { theirs: null };
 		// It is empty for a variable that is locked. Only a management token sees the lock itself.
 		if (!data?.ModifyIndex || theirs.ModifyIndex === index) throw new Error('It is locked: only the holder of the lock can change it.');
 		return { theirs };
@@ -50,7 +51,7 @@ export function writerOf(path) {
 
 /**
  * Throws if the result of a write is a conflict.
- * @param {object | null} conflict
+ * @param {object | boolean | null} conflict
  */
 export function refuseConflict(conflict) {
 	if (conflict) throw new Error('It was changed meanwhile. Look at it again first.');

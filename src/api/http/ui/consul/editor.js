@@ -1,43 +1,18 @@
-// Creates, changes and deletes one of Consul's keys, always by check-and-set.
+// Creates or changes one of Consul's keys, always by check-and-set.
 
-import { call, get } from '../api.js';
 import { blankNote } from '../blanks.js';
 import { conflict } from '../conflict.js';
-import { ask, exactly, field, form, h, submit } from '../dom.js';
+import { exactly, field, form, h, submit } from '../dom.js';
 import { Edit } from '../unsaved.js';
-import { refuseConflict, unreadable } from '../write.js';
-import { bytesOf, decode, encode, hasUniformLines } from './value.js';
+import { keyWriter } from './entry.js';
+import { decode, encode, hasUniformLines } from './value.js';
 
 /**
- * @typedef {import('./keys.js').Entry} Entry
- * @typedef {Pick<Entry, 'Value' | 'Flags'>} Version
+ * @typedef {import('./entry.js').Entry} Entry
+ * @typedef {import('./entry.js').Version} Version
  */
 
-/** @param {Record<string, string>} query */
-export const keyPath = query => `/v1/holdfast/consul/key?${new URLSearchParams(query)}`;
-
-/**
- * Writes a version, or deletes the key if there is none. Returns false if the key no longer has the index.
- * @param {string} key
- * @param {number} index
- * @param {Version} [version]
- * @returns {Promise<boolean>}
- */
-async function apply(key, index, version) {
-	const path = keyPath({ key, cas: String(index), ...version && { flags: String(version.Flags) } });
-	return (await call(version ? 'PUT' : 'DELETE', path, { body: version && bytesOf(version.Value ?? '') })).data.Applied;
-}
-
-/**
- * Asks whether to delete this version of a key. Returns whether it was deleted.
- * @param {Entry} entry
- */
-export const removeKey = entry => ask({
-	title: `Delete ${entry.Key}?`, danger: true, action: 'Delete',
-	text: `Its value is deleted permanently${entry.Key.endsWith('/') ? ', but the keys below it stay' : ''}. If somebody has changed it since you read it, it stays.`,
-	body: entry.Session && h('p', { class: 'hint' }, 'A session holds this key. It loses the lock, and another can take it at once.'),
-	send: async () => refuseConflict(await apply(entry.Key, entry.ModifyIndex) ? null : entry),
-});
+const FLAGS_MAX = 2n ** 64n - 1n;
 
 /**
  * Returns the field for a value, and a function that reads it in base64. A value that a field would alter opens in base64.
@@ -102,7 +77,7 @@ const lockHint = entry => entry?.Session && h('p', { class: 'hint' }, 'A session
 export function keyEditor(box, { old, prefix = '', leave }) {
 	const news = h('p', { class: 'hint', role: 'status' });
 	const name = h('input', { name: 'key', required: true, value: prefix, placeholder: 'app/config' });
-	const flags = h('input', { name: 'flags', required: true, pattern: '[0-9]{1,20}', title: 'A whole number', value: String(old?.Flags ?? 0) });
+	const flags = h('input', { name: 'flags', required: true, inputmode: 'numeric', value: String(old?.Flags ?? 0) });
 	const value = valueField(old?.Value ?? '');
 
 	/**
@@ -114,19 +89,15 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 		const key = old?.Key ?? name.value;
 		if (!old && key.startsWith('/')) throw new Error('A key must not start with a slash, which Consul’s clients remove.');
 		/** @param {number} index */
-		async function write(index) {
-			if (await apply(key, index, mine)) return null;
-			/** @type {Entry[]} */
-			const [theirs] = await get(keyPath({ key })).catch(error => { throw unreadable(key, index, error); });
-			// The servers say of a key that may not be read that there is none.
-			if (!theirs && !index) throw unreadable(key, 0, { status: 403, message: '' });
-			return { theirs: theirs ?? null };
-		}
+		const write = index => keyWriter(key)(index, mine);
 		await edit.saveOver({ write, base, isBase: theirs => !theirs.Session && isSame(theirs, base), isMine: theirs => isSame(theirs, mine) },
 			found => (found ? compare(key, found.theirs ? mine : typed(), base, found.theirs ?? undefined) : close(key)));
 	}
 
-	const typed = () => ({ Value: value.read(), Flags: flags.value });
+	function typed() {
+		if (!/^\d+$/.test(flags.value.trim()) || BigInt(flags.value) > FLAGS_MAX) throw new Error(`The flags must be a whole number from 0 to ${FLAGS_MAX}.`);
+		return { Value: value.read(), Flags: String(BigInt(flags.value)) };
+	}
 
 	/** @param {string} [saved] */
 	function close(saved) {
@@ -151,7 +122,7 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 			return save({ Value: isText ? encode(shown) : shown, Flags }, theirs);
 		}
 		box.replaceChildren(conflict({
-			path: key, base: base && items(base), mine: items(mine), theirs: theirs && { ...theirs, Items: items(theirs) },
+			path: key, base: base && items(base), defaults: { Flags: '0' }, mine: items(mine), theirs: theirs && { ...theirs, Items: items(theirs) },
 			save: saveChoice, back: () => { box.replaceChildren(el); value.area.focus(); },
 		}));
 		box.querySelector('.conflict')?.before(lockHint(theirs) || '');
@@ -168,6 +139,6 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 	value.area.focus();
 
 	return (/** @type {Entry | undefined} */ now) => {
-		news.textContent = edit.isSaving || isSame(now, old) ? '' : `Somebody else has ${now ? 'changed' : 'deleted'} this key meanwhile. When you save, you see both versions.`;
+		news.textContent = isSame(now, old) ? '' : edit.news(now, 'key');
 	};
 }

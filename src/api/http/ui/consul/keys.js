@@ -1,29 +1,27 @@
-// Consul's keys: the names under a prefix, or one key.
+// Consul's keys: the names under a prefix, the deleted ones, or one key.
 
 import { withBlanks } from '../blanks.js';
 import { command, copier, facts, fill, goTo, h, table } from '../dom.js';
+import { deletedList } from '../history/deleted.js';
+import { keyStore } from '../history/stores.js';
+import { Versions } from '../history/versions.js';
 import { Panel } from '../panel.js';
 import { caller } from '../rights.js';
 import { nameSearch } from '../search.js';
 import { count, size } from '../words.js';
-import { keyEditor, keyPath, removeKey } from './editor.js';
+import { keyEditor } from './editor.js';
+import { asItems, keyAddress as address, keyPath } from './entry.js';
+import { removeKey, removePrefix } from './removal.js';
 import { decode } from './value.js';
 
-/**
- * `Value` is in base64. `Flags` is a string if it is too large for a number.
- * @typedef {{ Key: string, Value: string | null, Flags: number | string, LockIndex: number, Session: string | null,
- *   CreateIndex: number, ModifyIndex: number }} Entry
- */
+/** @typedef {import('./entry.js').Entry} Entry */
 
 const PAGE = 200;
 /** The page of names that was shown last, which Back shows at once and so at the same position. */
 let last = { query: '', names: /** @type {string[]} */ ([]), next: '' };
 
-/**
- * Returns an address of this view. A key is in the query, since a browser would remove its dots from a path.
- * @param {Record<string, string>} query
- */
-const address = query => `/ui/consul?${new URLSearchParams(query)}`;
+/** @param {string} name */
+const parentOf = name => name.replace(/[^/]*\/?$/, '');
 
 /**
  * Returns links to the prefixes that lead to a name.
@@ -46,7 +44,8 @@ export function keyList(prefix, from, signal) {
 	let names = [];
 	let next = '';
 	const list = table('Keys', ['Name', ['Kind', 'end']]);
-	const [none, more] = [h('p', { class: 'quiet' }), h('p')];
+	const [none, more, fault] = [h('p', { class: 'quiet' }), h('p'), h('p', { class: 'fault', role: 'alert' })];
+	const removal = h('button', { hidden: true, onclick: () => remove().catch(error => { fault.textContent = error.message; }) }, 'Delete this prefix …');
 	const listed = { what: 'keys', only: caller.isConsul ? 'that Consul’s rules key and key_prefix let you read' : 'for which you have the permission keys:list' };
 	const panel = new Panel({ signal, ...listed, draw }, list.el, none, more);
 	const found = nameSearch({
@@ -61,7 +60,14 @@ export function keyList(prefix, from, signal) {
 		return [h('a', { class: 'mono', href: address(isPrefix ? { prefix: name } : { key: name }) }, withBlanks(name)), isPrefix ? 'prefix' : 'key'];
 	}
 
+	async function remove() {
+		fault.textContent = '';
+		const done = await removePrefix(prefix, signal);
+		if (done && !signal.aborted) goTo(address(done.canUndo ? { deleted: prefix } : { prefix: parentOf(prefix) }), true);
+	}
+
 	function draw() {
+		removal.hidden = !prefix || !names.length;
 		list.show(names, (/** @type {string} */ name) => name, cells);
 		list.el.hidden = !names.length;
 		none.hidden = names.length > 0;
@@ -82,8 +88,17 @@ export function keyList(prefix, from, signal) {
 		last = { query: String(query), names, next };
 	}, { rest: 500 });
 	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'Keys'), prefix && trail(prefix),
-		h('div', { class: 'row' }, found.field, h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'))), found.el, panel.el);
+		h('div', { class: 'row' }, found.field, h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'),
+			h('a', { class: 'button', href: address({ deleted: prefix }) }, 'Deleted keys'), removal)), fault, found.el, panel.el);
 }
+
+/**
+ * Returns the section that lists the deleted keys under a prefix.
+ * @param {string} prefix
+ * @param {AbortSignal} signal
+ */
+export const deletedKeys = (prefix, signal) => h('section', { class: 'view' },
+	h('div', { class: 'title' }, h('h2', null, 'Deleted keys'), trail(prefix)), deletedList(keyStore, prefix, signal));
 
 /**
  * Returns the section that creates a key.
@@ -108,24 +123,25 @@ export function oneKey(key, signal) {
 	const panel = new Panel({ signal, draw }, box);
 	// The editor is outside the panel, so that no refusal or removal hides what was typed.
 	const editing = h('div');
+	const versions = new Versions(keyStore, key, signal);
 	const actions = h('div', { class: 'row' }, panel.govern(h('div', { class: 'row' },
 		h('button', { onclick: edit }, 'Edit'), h('button', { onclick: remove }, 'Delete …'))));
 	/** @type {ReturnType<typeof keyEditor> | null} */
 	let tell = null;
 
 	function edit() {
-		panel.el.hidden = actions.hidden = true;
+		panel.el.hidden = actions.hidden = versions.el.hidden = true;
 		tell = keyEditor(editing, { old: entry, leave() {
 			tell = null;
 			editing.replaceChildren();
-			panel.el.hidden = actions.hidden = false;
+			panel.el.hidden = actions.hidden = versions.el.hidden = false;
 			actions.querySelector('button').focus();
 			panel.restart();
 		} });
 	}
 
 	async function remove() {
-		if (await removeKey(entry) && !signal.aborted) goTo(address({ prefix: key.replace(/[^/]*\/?$/, '') }), true);
+		if (await removeKey(entry, versions.fate) && !signal.aborted) goTo(address({ prefix: parentOf(key) }), true);
 	}
 
 	function content() {
@@ -151,9 +167,10 @@ export function oneKey(key, signal) {
 
 	panel.watch(keyPath({ key }), (/** @type {Entry[]} */ entries) => {
 		tell?.(entries[0]);
+		versions.follow(entries.length ? asItems(entries[0]) : null);
 		if (!entries.length) return entry ? 'This key was removed.' : 'There is no key of this name.';
 		[entry] = entries;
 		return '';
 	}, { rest: 500 });
-	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, withBlanks(key)), trail(key), actions), panel.el, editing);
+	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, withBlanks(key)), trail(key), actions), editing, panel.el, versions.el);
 }

@@ -5,7 +5,7 @@ import { ask, h, table, ticking } from '../dom.js';
 import { Panel } from '../panel.js';
 import { caller } from '../rights.js';
 import { count, plural, span, time } from '../words.js';
-import { keyList, newKey, oneKey } from './keys.js';
+import { deletedKeys, keyList, newKey, oneKey } from './keys.js';
 
 /**
  * @typedef {{ ID: string, Name: string, Node: string, NodeID: string | null, TTL: string, LockDelay: string,
@@ -69,6 +69,10 @@ export function consul({ root, query, signal }) {
 	if (query.has('new')) {
 		root.append(h('h1', null, title), newKey(query.get('new') ?? ''));
 		return 'New key';
+	}
+	if (query.has('deleted')) {
+		root.append(h('h1', null, title), deletedKeys(query.get('deleted') ?? '', signal));
+		return 'Deleted keys';
 	}
 	root.append(h('h1', null, title),
 		key ? oneKey(key, signal) : keyList(query.get('prefix') ?? '', query.get('from') ?? '', signal), sessionList(signal));

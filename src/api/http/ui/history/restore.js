@@ -1,35 +1,27 @@
-// Writes an earlier version of a variable as a new one, after a confirmation.
+// Writes an earlier version of a variable or a key as a new one, after a confirmation.
 
-import { get } from '../api.js';
 import { ask, h } from '../dom.js';
-import { spaced } from '../session.js';
-import { refuseConflict, writerOf } from '../write.js';
+import { refuseConflict, sameItems } from '../write.js';
 
 /**
  * @typedef {import('../items.js').Items} Items
  * @typedef {import('../write.js').Variable} Variable
+ * @typedef {import('./stores.js').Store} Store
  * @typedef {{ Added?: string[] | null, Changed?: string[] | null, Removed?: string[] | null }} Names
  * @typedef {Names & { Version: number, Time: number, Author: string, Change: string, Current: boolean,
  *   Compared: boolean, MoreNames: number }} Version
  */
 
 /**
- * Returns the path of a variable's history in the API.
- * @param {string} path
- * @param {string} query
- */
-export const historyPath = (path, query = '') => spaced(`/v1/holdfast/history/${path.split('/').map(encodeURIComponent).join('/')}${query}`);
-
-/**
  * Reads the items of a version.
+ * @param {Store} store
  * @param {string} path
  * @param {Version} version
- * @returns {Promise<Items>}
  */
-export async function itemsOf(path, { Version: number }) {
-	const variable = await get(historyPath(path, `?version=${number}`), { accept: [404] });
-	if (!variable?.Items) throw new Error(`Version ${number} is no longer kept.`);
-	return variable.Items;
+export async function itemsOf(store, path, { Version: number }) {
+	const items = await store.readVersion(store.historyPath(path, { version: String(number) }));
+	if (!items) throw new Error(`Version ${number} is no longer kept.`);
+	return items;
 }
 
 /**
@@ -51,23 +43,27 @@ const difference = (from, to) => ({
 });
 
 /**
- * Asks, and then gives the variable the items of `version`, or deletes it if that version is a deletion. Resolves to
- * whether it did. The write is refused unless the variable is still `shown`, which is null if it does not exist.
- * @param {{ path: string, version: Version, shown: Variable | null, title: string, action: string, isKept: boolean,
- *   signal: AbortSignal }} order
+ * Asks, and then gives a variable or a key the items of `version`, or deletes it if that version is a deletion. Resolves
+ * to whether it did. The write is refused unless it is still `shown`, which is null if it does not exist.
+ * @param {{ store: Store, path: string, version: Version, shown: Variable | null, title: string, action: string,
+ *   isKept: boolean, signal: AbortSignal }} order
  */
-export async function restore({ path, version, shown, title, action, isKept, signal }) {
+export async function restore({ store, path, version, shown, title, action, isKept, signal }) {
 	// The user may choose another namespace while the version is read.
-	const write = writerOf(path);
-	const items = version.Change === 'deleted' ? null : await itemsOf(path, version);
+	const write = store.writerOf(path);
+	const items = version.Change === 'deleted' ? null : await itemsOf(store, path, version);
 	if (signal.aborted) return false;
-	const effect = items && (inWords(difference(shown?.Items ?? {}, items), ['changes', 'adds', 'removes']) || 'changes no item');
+	const effect = items && (inWords(difference(shown?.Items ?? {}, items), ['changes', 'adds', 'removes']) || 'changes nothing');
 	return Boolean(await ask({
 		title, action, danger: !items,
-		text: items ? `The items of version ${version.Version} are written as a new version. This ${effect}.`
-			: 'The variable did not exist before that change, so it is deleted.',
-		body: h('p', null, isKept ? 'You can undo this too. ' : 'The present items are not kept. ',
-			'If somebody has changed the variable since you read it, nothing is written.'),
-		send: () => write(shown?.ModifyIndex ?? 0, items).then(refuseConflict),
+		text: items ? `The ${store.content} of version ${version.Version} are written as a new version. This ${effect}.`
+			: `The ${store.noun} did not exist before that change, so it is deleted.`,
+		body: h('p', null, isKept ? 'You can undo this too. ' : `The present ${store.content} are not kept. `,
+			`If somebody has changed the ${store.noun} since you read it, nothing is written.`),
+		async send() {
+			const conflict = await write(shown?.ModifyIndex ?? 0, items);
+			// An earlier attempt may have succeeded although its answer was lost.
+			if (!items || !conflict?.theirs || !sameItems(conflict.theirs.Items, items)) refuseConflict(conflict);
+		},
 	}));
 }

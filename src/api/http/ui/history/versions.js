@@ -1,17 +1,18 @@
-// The versions of one variable, below its items.
+// The versions of one variable or key, below its items.
 
 import { call, pause, read } from '../api.js';
 import { ask, fill, h, table } from '../dom.js';
-import { itemTable } from '../items.js';
 import { Panel } from '../panel.js';
 import { clock, count, time } from '../words.js';
-import { historyPath, inWords, itemsOf, restore } from './restore.js';
+import { refuseConflict } from '../write.js';
+import { inWords, itemsOf, restore } from './restore.js';
 
 /**
  * @typedef {import('./restore.js').Version} Version
  * @typedef {import('./restore.js').Variable} Variable
+ * @typedef {import('./stores.js').Store} Store
  * @typedef {{ ModifyIndex: number, Versions: Version[] | null, MayRead: boolean, Off: string, Restored?: number,
- *   RestoredTime?: number }} History
+ *   RestoredTime?: number, Held?: boolean }} History
  */
 
 /** The pause between two readings while the variable stays the same. Versions expire, or are erased. */
@@ -26,17 +27,31 @@ function changeOf(version) {
 	return (inWords(version, ['changed', 'added', 'removed']) || 'wrote the same items') + more;
 }
 
-/** The section with the history. It keeps no request open, since the view of the variable tells it of each change. */
+/**
+ * Returns the sentence that says whether a deletion can be undone.
+ * @param {Store} store
+ * @param {History | null} history Null if it is not known.
+ * @param {boolean} isMany
+ */
+export function fateOf(store, history, isMany = false) {
+	const [its, it] = isMany ? ['Their', 'them'] : ['Its', 'it'];
+	if (history?.Off || history?.Held) return `${its} ${store.content} are deleted permanently.`;
+	if (history?.MayRead) return `${its} versions are kept for a limited time, and “Deleted ${store.noun}s” leads to them.`;
+	return `You ${history ? 'cannot' : 'may be unable to'} bring ${it} back: that needs the permission ${store.permission}.`;
+}
+
+/** The section with the history. It keeps no request open, since the view above it tells it of each change. */
 export class Versions {
 	/** @type {History | null} */
 	#history = null;
 	/**
-	 * The variable as the view shows it: null if it does not exist, and undefined until that is known.
+	 * The variable or key as the view shows it: null if it does not exist, and undefined until that is known.
 	 * @type {Variable | null | undefined}
 	 */
 	#shown;
 	/** @type {{ version: Version, items: import('../items.js').Items, isRevealed: boolean } | null} */
 	#opened = null;
+	#store;
 	#path;
 	#signal;
 	#panel;
@@ -48,11 +63,13 @@ export class Versions {
 	#detail = h('div', { class: 'version' });
 
 	/**
+	 * @param {Store} store
 	 * @param {string} path
 	 * @param {AbortSignal} signal
-	 * @param {() => void} onLoaded
+	 * @param {() => void} [onLoaded]
 	 */
-	constructor(path, signal, onLoaded) {
+	constructor(store, path, signal, onLoaded) {
+		this.#store = store;
 		this.#path = path;
 		this.#signal = signal;
 		const panel = new Panel({ signal, what: 'versions', draw: () => this.#draw() }, this.#list.el, this.#notes, this.#fault, this.#detail);
@@ -61,23 +78,23 @@ export class Versions {
 		/** @type {HTMLElement} */
 		this.el = h('section', { class: 'history' }, h('div', { class: 'title' }, h('h2', null, 'History'), panel.govern(h('div', { class: 'row' }, this.#undo, this.#erase))), panel.el);
 		panel.run(async turn => {
-			const reply = await read(historyPath(path), { signal: turn });
+			const reply = await read(store.historyPath(path), { signal: turn });
 			turn.throwIfAborted();
 			this.#history = reply.data;
 			panel.loaded(reply);
-			onLoaded();
+			onLoaded?.();
 			await pause(this.#opened ? OPEN_POLL_MS : POLL_MS, turn);
 		});
 	}
 
-	/** Whether it is known that a write keeps no earlier items. */
-	get isOff() {
-		return Boolean(this.#history?.Off);
+	/** The sentence that says whether a deletion can be undone. */
+	get fate() {
+		return fateOf(this.#store, this.#history);
 	}
 
-	/** Whether the token may read earlier items; undefined until that is known. */
-	get mayRead() {
-		return this.#history?.MayRead;
+	/** Whether it is known that the token can read what a deletion leaves. */
+	get keepsDeleted() {
+		return Boolean(this.#history?.MayRead && !this.#history.Off);
 	}
 
 	/** The version that is shown, if its write was recorded. */
@@ -86,7 +103,7 @@ export class Versions {
 	}
 
 	/**
-	 * Notes the variable that the view shows now.
+	 * Notes the variable or key that the view shows now.
 	 * @param {Variable | null} variable
 	 */
 	follow(variable) {
@@ -95,14 +112,14 @@ export class Versions {
 		if (hasChanged && !this.#isCurrent()) this.#panel.restart();
 	}
 
-	/** Whether the list belongs to the variable that is shown. */
+	/** Whether the list belongs to what is shown. */
 	#isCurrent() {
 		return this.#shown !== undefined && this.#history?.ModifyIndex === (this.#shown?.ModifyIndex ?? 0);
 	}
 
 	#draw() {
 		if (!this.#history) return;
-		const { MayRead: mayRead, Off: off, Restored: restored = 0, RestoredTime: restoredTime = 0 } = this.#history;
+		const { MayRead: mayRead, Off: off, Restored: restored = 0, RestoredTime: restoredTime = 0, Held: isHeld } = this.#history;
 		const versions = this.#history.Versions ?? [];
 		/** @param {Version} one */
 		const cells = one => [
@@ -113,12 +130,15 @@ export class Versions {
 		this.#list.show(versions, (/** @type {Version} */ one) => one.Version, cells, (/** @type {Version} */ one) => [one, mayRead]);
 		this.#list.el.hidden = !versions.length;
 		// After a restore, the newest version need not be the last change.
-		this.#undo.hidden = !mayRead || versions.length < 2 || versions[0].Version < restored;
+		// Neither is it after a change under a session.
+		const isLast = versions[0]?.Version >= restored && (versions[0].Current || (versions[0].Change === 'deleted' && !this.#history.ModifyIndex));
+		this.#undo.hidden = !mayRead || versions.length < 2 || !isLast;
 		this.#erase.hidden = !mayRead || versions.every(one => one.Current);
 		const notes = [
 			off ? off.replace(/^./, first => first.toUpperCase()).replace(/\.?$/, '.') : !versions.length && this.#panel.none('No versions are kept.'),
 			restored > 0 && `A snapshot was restored at ${new Date(restoredTime / 1e6).toLocaleString()}. The versions before ${restored} come from it, and the writes between the snapshot and the restore are missing.`,
-			!mayRead && versions.length > 0 && 'To see what changed, view an earlier version or undo a change, a token needs the permission variables:history for this path.',
+			isHeld && 'A session holds this key. Until it lets go, writes make no versions, and no version can be restored.',
+			!mayRead && versions.length > 0 && `To see what changed, view an earlier version or undo a change, a token needs the permission ${this.#store.permission} for this ${this.#store.name.toLowerCase()}.`,
 		];
 		fill(this.#notes, notes, () => notes.map(text => text && h('p', null, text)));
 		if (!mayRead || !versions.some(one => one.Version === this.#opened?.version.Version)) this.#opened = null;
@@ -126,36 +146,37 @@ export class Versions {
 	}
 
 	#drawOpened() {
-		const opened = this.#opened;
-		fill(this.#detail, [opened?.version.Version, opened?.isRevealed], () => {
+		const [opened, isHeld] = [this.#opened, this.#history?.Held];
+		fill(this.#detail, [opened?.version.Version, opened?.isRevealed, isHeld], () => {
 			if (!opened) return null;
 			const { version, items, isRevealed } = opened;
 			const title = `Restore version ${version.Version} of ${this.#path}?`;
 			return [
 				h('div', { class: 'title' }, h('h3', { tabindex: -1 }, `Version ${version.Version}`), h('div', { class: 'row' },
 					h('button', { onclick: () => { opened.isRevealed = !isRevealed; this.#drawOpened(); } }, isRevealed ? 'Hide its values' : 'Show its values'),
-					h('button', { onclick: () => this.#attempt(() => this.#restore(version, title, 'Restore')) }, 'Restore …'),
+					!isHeld && h('button', { onclick: () => this.#attempt(() => this.#restore(version, title, 'Restore')) }, 'Restore …'),
 					h('button', { onclick: () => this.#close() }, 'Close'))),
-				itemTable(`Items of version ${version.Version}`, items, isRevealed),
+				this.#store.table(`Items of version ${version.Version}`, items, isRevealed),
 			];
 		});
 	}
 
 	/** @param {Version} version */
 	async #open(version) {
-		this.#opened = { version, items: await itemsOf(this.#path, version), isRevealed: false };
+		this.#opened = { version, items: await itemsOf(this.#store, this.#path, version), isRevealed: false };
 		this.#drawOpened();
 		this.#detail.querySelector('h3').focus();
 		this.#panel.restart();
 	}
 
 	async #eraseAll() {
-		const api = historyPath(this.#path);
+		// The servers refuse to erase a version that is current now, or is still to come.
+		const api = this.#store.historyPath(this.#path, { 'up-to': String(this.#history?.Versions?.find(one => !one.Current)?.Version) });
 		const isDone = await ask({
 			title: `Erase the history of ${this.#path}?`, danger: true, action: 'Erase',
-			text: `Its earlier versions are erased for everybody, and ${this.#shown ? 'no change so far can be undone. Its present items stay' : 'it cannot be brought back'}.`,
-			body: h('p', { class: 'quiet' }, 'Snapshots that were saved before still have them.'),
-			send: () => call('DELETE', api),
+			text: `Its earlier versions are erased for everybody, and ${this.#shown ? `no change so far can be undone. Its present ${this.#store.content} stay` : 'it cannot be brought back'}.`,
+			body: h('p', { class: 'quiet' }, 'Snapshots that were saved before still have them. If somebody has changed it since you read it, nothing is erased.'),
+			send: async () => refuseConflict((await call('DELETE', api, { accept: [404, 409] })).status === 409),
 		});
 		if (!isDone) return;
 		this.#close();
@@ -180,8 +201,8 @@ export class Versions {
 	 * @param {string} action
 	 */
 	async #restore(version, title, action) {
-		if (!this.#isCurrent()) throw new Error('The variable has just changed. Look at it again first.');
-		if (await restore({ path: this.#path, version, shown: this.#shown ?? null, title, action, isKept: !this.isOff, signal: this.#signal })) this.#close();
+		if (!this.#isCurrent()) throw new Error(`The ${this.#store.noun} has just changed. Look at it again first.`);
+		if (await restore({ store: this.#store, path: this.#path, version, shown: this.#shown ?? null, title, action, isKept: !this.#history?.Off, signal: this.#signal })) this.#close();
 	}
 
 	/**

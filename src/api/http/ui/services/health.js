@@ -38,6 +38,16 @@ export function groupsOf({ Unlisted = 0, Warning = 0, Maintenance = 0, Draining 
 	return { failing: Unlisted - Maintenance - Draining, warning: Warning, planned: Maintenance + Draining };
 }
 
+/** @param {Counts} service */
+const instancesOf = ({ Listed = 0, Unlisted = 0 }) => Listed + Unlisted;
+
+/**
+ * Returns the share of a service's instances that are in a group.
+ * @param {Counts} service
+ * @param {Group} group
+ */
+export const shareOf = (service, group) => groupsOf(service)[group] / instancesOf(service);
+
 /**
  * Returns the kind of mark and the word for a service.
  * @param {Counts} service
@@ -79,47 +89,61 @@ export function serviceSentence(summary) {
 	].filter(Boolean).join(' ');
 }
 
-/** @type {{ group: Group, field: 'Failing' | 'Warning', what: string, states: string[], hint: string }[]} */
-const TROUBLES = [
-	{ group: 'failing', field: 'Failing', what: 'failing', states: ['is failing', 'are failing'], hint: 'A failing instance gets no traffic.' },
-	{ group: 'warning', field: 'Warning', what: 'with a warning', states: ['has a warning', 'have a warning'], hint: 'An instance with a warning still gets traffic.' },
-];
+/** More services than this that are lost only with their nodes share a row, so that they do not bury other problems. */
+const STRANDED_MAX = 3;
+const WARNS = 'An instance with a warning still gets traffic.';
+const FAILS = 'A failing instance gets no traffic.';
 
 /**
- * Returns the problems of the services in all namespaces.
+ * Returns the problems of the services in all namespaces, in the servers' order, which is the worst first.
  * @param {Summary} summary
  * @param {boolean} hasNamespaces Whether there are several.
  * @returns {Problem[]}
  */
 export function serviceProblems(summary, hasNamespaces) {
 	const command = `holdfast service list${hasNamespaces ? " --namespace '*'" : ''}`;
-	const [lost, degraded] = [summary.WithoutHealthy ?? [], summary.Degraded ?? []];
+	const [without, degraded] = [summary.WithoutHealthy ?? [], summary.Degraded ?? []];
+	/** @type {Problem[]} */
+	const found = [];
 	/** @param {Service} one */
 	const place = one => (one.Namespace === 'default' ? '' : ` in ${one.Namespace}`);
-	/** @type {(one: Service, query: string) => Pick<Problem, 'command' | 'href' | 'namespace'>} */
-	const leading = (one, query) => ({
-		command: infoCommand(one.ServiceName, one.Namespace) || command, href: `/ui/services/${encodeURIComponent(one.ServiceName)}${query}`, namespace: one.Namespace,
+	/** @type {(one: Service, level: string, text: string, hint: string, group?: Group) => unknown} */
+	const name = (one, level, text, hint, group) => found.push({
+		level, text, hint, command: infoCommand(one.ServiceName, one.Namespace) || command, namespace: one.Namespace,
+		href: `/ui/services/${encodeURIComponent(one.ServiceName)}${group ? `?state=${group}` : ''}`,
+		// An instance on a node that is down has no output.
+		action: group === 'warning' || (group && one.Failing) ? 'Show the output' : 'Show its instances',
 	});
-	/** @type {Problem[]} */
-	const found = lost.map(one => ({
-		level: one.Failing || one.NodeDown ? 'bad' : 'warn', text: `Service ${one.ServiceName}${place(one)} has no healthy instance.`,
-		hint: `Instances: ${absent(one)}.`, action: 'Show its instances', ...leading(one, ''),
-	}));
-	// No screen lists exactly what a remainder counts, so it has no link.
-	/** @type {(level: string, number: number, noun: string, states: string[], hint: string, isMore: boolean) => void} */
-	function remainder(level, number, noun, [one, many], hint, isMore) {
-		const name = `${isMore ? 'more ' : ''}${noun}`;
-		if (number > 0) found.push({ level, text: plural(number, `${name} ${one}.`, `${name}s ${many}.`), hint, command });
+	/** @type {(level: string, number: number, text: string, hint: string, group: Group) => unknown} */
+	const sumUp = (level, number, text, hint, group) => number > 0
+		&& found.push({ level, text, hint, command, href: `/ui/services?any=true&state=${group}`, action: 'Show the services' });
+
+	const stranded = without.filter(one => one.NodeDown && !one.Failing);
+	const named = without.filter(one => stranded.length <= STRANDED_MAX || !stranded.includes(one));
+	for (const one of named) name(one, one.Failing || one.NodeDown ? 'bad' : 'warn', `Service ${one.ServiceName}${place(one)} has no healthy instance.`, `Instances: ${absent(one)}.`);
+	const failed = named.filter(one => one.Failing || one.NodeDown).length;
+	const [unavailable, paused] = [summary.Unavailable - failed, summary.Paused - (named.length - failed)];
+	/** @type {(number: number, isMore: boolean) => string} */
+	const lacking = (number, isMore) => `${plural(number, `${isMore ? 'more ' : ''}service has`, `${isMore ? 'more ' : ''}services have`)} no healthy instance`;
+	if (named.length === without.length) sumUp('bad', unavailable, `${lacking(unavailable, true)}.`, 'Only the worst are named here.', 'failing');
+	else sumUp('bad', unavailable, `${lacking(unavailable, failed > 0)}: ${stranded.slice(0, STRANDED_MAX).map(one => one.ServiceName + place(one)).join(', ')} …`, 'Their nodes are down.', 'failing');
+
+	/** @type {(one: Service, number: number, what: string) => string} */
+	const part = (one, number, what) => `${one.ServiceName}: ${count(number)} of ${plural(instancesOf(one), 'instance')} ${what}${place(one)}`;
+	for (const one of degraded) {
+		// The row of the nodes counts their instances, unless the service has lost most of its own.
+		const lost = shareOf(one, 'failing') > 0.5 ? groupsOf(one).failing : one.Failing;
+		if (lost) name(one, 'warn', part(one, lost, one.Failing ? 'failing' : 'on nodes that are down'), one.Failing ? FAILS : 'They get no traffic.', 'failing');
 	}
-	remainder(summary.Unavailable > lost.length ? 'bad' : 'warn', summary.Unavailable + summary.Paused - lost.length, 'service',
-		['has no healthy instance', 'have no healthy instance'], 'Only the first are named here.', true);
-	for (const { group, field, what, states, hint } of TROUBLES) {
-		for (const one of degraded.filter(each => groupsOf(each)[group] > 0)) {
-			const text = `${one.ServiceName}: ${count(groupsOf(one)[group])} of ${plural((one.Listed ?? 0) + (one.Unlisted ?? 0), 'instance')} ${what}${place(one)}`;
-			found.push({ level: 'warn', text, hint, action: 'Show the output', ...leading(one, `?state=${group}`) });
-		}
-		const named = [...lost, ...degraded].reduce((sum, one) => sum + (one[field] ?? 0), 0);
-		remainder('warn', summary[field] - named, 'instance', states, hint, named > 0);
+	/** @type {(field: 'Failing' | 'Warning', states: string[], hint: string, group: Group) => unknown} */
+	function remainder(field, [one, many], hint, group) {
+		const rest = [...without, ...degraded].reduce((left, each) => left - (each[field] ?? 0), summary[field]);
+		const noun = rest < summary[field] ? 'more instance' : 'instance';
+		return sumUp('warn', rest, plural(rest, `${noun} ${one}.`, `${noun}s ${many}.`), hint, group);
 	}
+	remainder('Failing', ['is failing', 'are failing'], FAILS, 'failing');
+	for (const one of degraded) if (one.Warning) name(one, 'warn', part(one, one.Warning, 'with a warning'), WARNS, 'warning');
+	remainder('Warning', ['has a warning', 'have a warning'], WARNS, 'warning');
+	sumUp('warn', paused, `${lacking(paused, named.length > failed)}.`, 'All their instances are in maintenance or draining.', 'planned');
 	return found;
 }

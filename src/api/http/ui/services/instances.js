@@ -13,7 +13,7 @@ import { stateOf } from './health.js';
  * An instance. One from Nomad servers has no node name and no health.
  * @typedef {{ ID: string, ServiceName: string, Namespace: string, NodeID: string, Address: string, Port: number,
  *   Tags: string[] | null, NodeName?: string, Status?: string, State?: string, Reason?: string, Since?: number,
- *   GivenID?: string, Meta?: Record<string, string> | null,
+ *   GivenID?: string, isServer?: boolean, Meta?: Record<string, string> | null,
  *   Checks?: import('./checks.js').Check[], Conditions?: import('./checks.js').Condition[] }} Instance
  */
 

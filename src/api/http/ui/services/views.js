@@ -8,8 +8,9 @@ import { searchField } from '../search.js';
 import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
 import { checkTable, conditionTable, owned } from './checks.js';
-import { groupsOf, healthOf, infoCommand, stateOf } from './health.js';
+import { groupsOf, healthOf, infoCommand, shareOf, stateOf } from './health.js';
 import { BY_CONSUL, addressOf, checksOf, failingFirst, idOf, instanceTable, isNomad, metaOf, ownChecks, reasonOf, serviceLink, tagList } from './instances.js';
+import { SERVERS, watchServers, withServers } from './servers.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
@@ -34,13 +35,14 @@ export const services = view => (view.parts[0] ? oneService(view) : allServices(
 
 /**
  * Adds a search field, filters and a table to the view. Returns a function that keeps them current from a path, whose
- * answer `rowsOf` converts.
+ * answer `rowsOf` converts, together with the servers if the view shows them.
  * @template T
  * @param {View} view
  * @param {{ el: HTMLElement, show: (rows: T[]) => void }} list
- * @param {{ noun: string, placeholder: string, empty: string, textOf: (row: T) => unknown[], isIn: (row: T, group: Group) => boolean }} words
+ * @param {{ noun: string, placeholder: string, empty: string, textOf: (row: T) => unknown[], hasServers: boolean,
+ *   share: (row: T, group: Group) => number }} words `share` is the part of a row that is in a group.
  */
-function searchable({ root, query, signal }, list, { noun, placeholder, empty, textOf, isIn }) {
+function searchable({ root, query, signal }, list, { noun, placeholder, empty, textOf, hasServers, share }) {
 	/** @type {{ row: T, text: string }[]} */
 	let all = [];
 	const field = searchField(`Search ${noun}s`, placeholder, draw);
@@ -63,12 +65,13 @@ function searchable({ root, query, signal }, list, { noun, placeholder, empty, t
 		/** @type {typeof all} */
 		const matched = matching(all, field.value);
 		/** @param {Group | ''} group */
-		const within = group => matched.filter(one => !group || isIn(one.row, group));
+		const within = group => matched.filter(one => !group || share(one.row, group) > 0);
 		FILTERS.forEach(([group], at) => {
 			chips[at].ariaPressed = String(group === chosen);
 			chips[at].lastChild.textContent = ` ${count(within(group).length)}`;
 		});
-		const found = within(chosen);
+		const [found, group] = [within(chosen), chosen];
+		if (group) found.sort((a, b) => share(b.row, group) - share(a.row, group));
 		list.show(found.slice(0, ROWS_MAX).map(one => one.row));
 		list.el.hidden = !found.length;
 		none.hidden = found.length > 0;
@@ -79,18 +82,21 @@ function searchable({ root, query, signal }, list, { noun, placeholder, empty, t
 
 	// A token of Consul cannot list the namespaces, but reads only in the one of Consul's catalog.
 	const scoped = (/** @type {string} */ path) => (caller.isConsul || query.has('any') ? `${path}${path.includes('?') ? '&' : '?'}namespace=*` : spaced(path));
-	return (/** @type {string} */ path, /** @type {(data: any) => T[]} */ rowsOf) => panel.watch(scoped(path), data => {
-		all = rowsOf(data).map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() }));
-	}, { rest: 500 });
+	return (/** @type {string} */ path, /** @type {(data: any, servers: Instance[]) => T[]} */ rowsOf) => {
+		const known = { data: [], servers: /** @type {Instance[]} */ ([]) };
+		const convert = () => { all = rowsOf(known.data, known.servers).map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() })); };
+		panel.watch(scoped(path), data => { known.data = data; convert(); }, { rest: 500 });
+		if (hasServers) watchServers(session.namespace, signal, servers => { known.servers = servers; convert(); draw(); });
+	};
 }
 
 /** @param {View} view */
 function allServices(view) {
-	const list = table('Services', ['Service', 'Status', ['Healthy', 'num'], ['Warning', 'num'], ['Failing', 'num'], ['Maintenance or drain', 'num'], ['Tags', 'wide']]);
+	const list = table('Services', ['Service', 'Status', ['Passing', 'num'], ['Warning', 'num'], ['Failing', 'num'], ['Maintenance or drain', 'num'], ['Tags', 'wide']]);
 	/** @param {Service} one */
 	function cells(one) {
 		const { warning, failing, planned } = groupsOf(one);
-		const numbers = [one.Listed, warning, failing, planned].map(number => (one.Listed === undefined ? '–' : count(number)));
+		const numbers = [(one.Listed ?? 0) - warning, warning, failing, planned].map(number => (one.Listed === undefined ? '–' : count(number)));
 		return [[serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)], one.Listed === undefined ? 'unknown' : stateMark(...healthOf(one)), ...numbers, tagList(one.Tags)];
 	}
 	/** @param {Service} one */
@@ -103,20 +109,21 @@ function allServices(view) {
 		placeholder: 'Name or tag',
 		empty: `No services in the namespace ${session.namespace}. Nodes publish them: see holdfast-services(7).`,
 		textOf: one => [one.ServiceName, one.Tags],
-		isIn: (one, group) => groupsOf(one)[group] > 0,
+		hasServers: !isNomad(),
+		share: shareOf,
 	});
 	/** @param {{ Namespace: string, Services: Service[] }[]} groups */
 	const fromNomad = groups => groups.flatMap(({ Namespace, Services }) => Services.map(one => ({ ...one, Namespace })))
 		.sort((a, b) => order.compare(a.ServiceName, b.ServiceName));
 	if (isNomad()) follow('/v1/services', fromNomad);
-	else follow('/v1/holdfast/services', rows => rows);
+	else follow('/v1/holdfast/services', withServers);
 	return 'Services';
 }
 
 /** @param {View} view */
 function oneService(view) {
 	const [name] = view.parts;
-	const list = instanceTable('Instances', 'Node', one => h('a', { href: `/ui/clients/${encodeURIComponent(one.NodeID)}` }, one.NodeName || one.NodeID.slice(0, 8)));
+	const list = instanceTable('Instances', 'Node', one => h('a', { href: one.isServer ? '/ui/' : `/ui/clients/${encodeURIComponent(one.NodeID)}` }, one.NodeName || one.NodeID.slice(0, 8)));
 	view.root.append(crumbs('/ui/services', 'Services'), h('div', { class: 'title' }, h('h1', null, name)));
 	const [checks, conditions] = [checkTable('Checks'), conditionTable()];
 	/** @param {Instance[]} rows */
@@ -132,13 +139,14 @@ function oneService(view) {
 		placeholder: 'Node, ID, address, status, tag or metadata',
 		empty: `The namespace ${session.namespace} has no service of this name.`,
 		textOf: one => [one.NodeName, one.NodeID, idOf(one), addressOf(one), stateOf(one).word, reasonOf(one), one.Tags, metaOf(one)],
-		isIn: (one, group) => stateOf(one).group === group,
+		hasServers: name === SERVERS && !isNomad(),
+		share: (one, group) => Number(stateOf(one).group === group),
 	});
 	// The name comes from the address, which a stranger may have sent.
-	const line = infoCommand(name, session.namespace);
+	const line = name !== SERVERS && infoCommand(name, session.namespace);
 	if (line) view.root.append(h('p', { class: 'shell' }, 'From a shell: ', command(line)));
-	/** @param {Instance[]} rows */
-	const inOrder = rows => rows.sort((a, b) => failingFirst(a, b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
+	/** @type {(rows: Instance[], servers: Instance[]) => Instance[]} */
+	const inOrder = (rows, servers) => [...rows, ...servers].sort((a, b) => failingFirst(a, b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
 	const key = encodeURIComponent(name);
 	follow(isNomad() ? `/v1/service/${key}` : `/v1/holdfast/service-instances?name=${key}`, inOrder);
 	return name;

@@ -136,6 +136,11 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
         until_dig(agent, "s0-0", Ok(vec![7]));
         assert!(Consul::of(agent).entry("s0-0")["Session"].is_string(), "a lock from before the upgrade is held");
     }
+    // The released servers have written this key, and a released agent deletes it.
+    assert!(Consul::of(&agents[0]).done("DELETE", "kv/commands/0/?recurse", ""));
+    let key = format!("commands/0/{first}/0");
+    cluster.daemon(first).holdfast(&["kv", "undo", &key]).ok();
+    assert_eq!(cluster.daemon(first).holdfast(&["kv", "get", &key]).ok().trim_end(), "value");
 
     let report = load.finish();
     eprintln!("{}", report.line("upgrade"));

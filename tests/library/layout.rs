@@ -270,7 +270,6 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("wire/pem", "label"),
     ("cli/consul/command/mod.rs", "agent::FLAGS"),
     ("cli/var/", "RESTORE_AUTHOR"),
-    ("cli/var/tree/import.rs", ".action != DENIED"),
     ("api/acl/consul/mod.rs", "INITIAL_TOKEN_NAME"),
     ("edge/storage/cluster_file.rs", "ADDRESSES_FORMAT"),
     ("edge/net/own_address.rs", "host LOCAL"),

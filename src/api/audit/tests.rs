@@ -383,11 +383,12 @@ proptest! {
 fn every_method_and_route_that_changes_something_is_recorded() {
     const READS: &str = "Get List Read Stat Health Members Peers Leader Ping Servers Conditions Connections AgentSelf \
         Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs \
-        Top Catalog ACLSelf VariablesDeleted SilentNodes";
+        Top Catalog ACLSelf VariablesDeleted KVDeleted SilentNodes";
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
         // A server only reads for Holdfast.AgentService. The node agent records the change.
         READS.split(' ').any(|word| verb.contains(word))
+            || name == "Holdfast.KVHistory"
             || matches!(
                 name,
                 "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService" | "Holdfast.VariableHistory"

@@ -5,7 +5,7 @@
 
 use crate::cli::args::PrefixArgs;
 use crate::cli::{Context, Failure};
-use crate::state::acl::rules::{Rules, with_key_rules};
+use crate::state::acl::rules::{Rules, with_key_rules, with_key_rules_without_history};
 use crate::wire::body::acl::{AclPolicy, AclPolicySetRequest, AclPolicyUpsertRequest};
 use crate::wire::join_token::digest_of;
 use crate::wire::methods::{self};
@@ -81,10 +81,12 @@ fn of_prefix((option, capabilities): (&str, &str), namespace: &str, prefix: &str
 
 /// Whether a stored text has the wanted rules. A policy from before the `keys` blocks has got one from the migration.
 fn is_unedited(stored: &str, wanted: &str) -> bool {
-    let migrated = |text: &str| {
-        Rules::parse(text).and_then(|rules| with_key_rules(&rules).map_or(Ok(rules), |it| Rules::parse(&it)))
-    };
-    migrated(stored).is_ok_and(|stored| migrated(wanted).is_ok_and(|wanted| wanted.has_same_rules(&stored)))
+    let rewrites: [fn(&Rules) -> Option<String>; 2] = [with_key_rules, with_key_rules_without_history];
+    rewrites.into_iter().any(|rewrite| {
+        let migrated =
+            |text: &str| Rules::parse(text).and_then(|rules| rewrite(&rules).map_or(Ok(rules), |it| Rules::parse(&it)));
+        migrated(stored).is_ok_and(|stored| migrated(wanted).is_ok_and(|wanted| wanted.has_same_rules(&stored)))
+    })
 }
 
 /// Creates those of the `wanted` policies that do not exist. Returns the `named` ones, followed by their names.

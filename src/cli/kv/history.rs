@@ -10,7 +10,7 @@ use crate::cli::var::history::{Space, erase, fetch, list_deleted, no_version, sh
 use crate::cli::var::tree::{Tree, undo as tree};
 use crate::cli::{Context, Exit, Failure};
 use crate::wire::body::kv::{KvEntry, KvOperation};
-use crate::wire::body::var::history::{DENIED, VersionRequest};
+use crate::wire::body::var::history::VersionRequest;
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::methods::{self};
 
@@ -121,7 +121,7 @@ impl WrittenPrefixes {
             let what = if past.incomplete.is_empty() { "" } else { ", as far as the history has had room" };
             let command = tree::command_for(Space::Keys, prefix, version);
             let line = format!("\nTo undo this and all later writes under its prefix{what}, run {command}");
-            past.variables.first().is_some_and(|first| first.action != DENIED).then_some(line)
+            tree::is_possible(&past).then_some(line)
         };
         match self.0.len() > WAYS_BACK_MAX {
             true => way_back("").unwrap_or_default(),

@@ -43,6 +43,11 @@ pub(in crate::server) fn samples(verb: &str, pattern: &str, is_consul: bool) -> 
         queries.extend(["address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release", "cas=7"]);
         bodies.push(r#"{"Items":{"a":"b"},"Lock":{"ID":"x"},"Rules":"","Name":"7","AccessorID":"7","ID":"7"}"#);
     }
+    match pattern {
+        "/v1/holdfast/consul/keys" => queries.push("prefix=a"),
+        "/v1/holdfast/consul/history" => queries.push("key=a"),
+        _ => {}
+    }
     let name = if is_consul { ID } else { "7" };
     let path = pattern.replace([':', '*'], name);
     let owner = ("x-holdfast-session".to_owned(), "7:ffeeddccbbaa99887766554433221100".to_owned());

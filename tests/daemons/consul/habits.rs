@@ -200,7 +200,7 @@ fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     let file = daemon.setup.folder().join("keys.json").display().to_string();
     kv(&format!("export --out {file} app")).ok();
     kv(&format!("export --out {file} none")).failed(1);
-    assert_eq!(kv(&format!("import @{file}")).ok(), "Imported 2 keys\n");
+    assert_eq!(kv(&format!("import @{file}")).ok().lines().next(), Some("Imported 2 keys"));
     let id = consul.session("");
     kv(&format!("put -release -session={id} lock")).failed(1);
     kv(&format!("put -acquire -session {id} lock")).ok();

@@ -76,7 +76,7 @@ fn a_repeated_undo_lists_nothing_as_lost() {
     assert!(consul.put("app/a", "old"));
     let version = daemon.holdfast(&["var", "put", "--json", "app/a", "k=old"]).json()["index"].to_string();
     assert!(consul.put("app/a", "new"));
-    daemon.holdfast(&["var", "put", "app/a", "k=new"]).ok();
+    daemon.holdfast(&["var", "set", "app/a", "k=new"]).ok();
     for store in ["var", "kv"] {
         let undo = [store, "undo", "--json", "--recursive", "--yes", "--version", &version, "app/"];
         assert_eq!([0; 2].map(|_| daemon.holdfast(&undo).json()["reverted"].take()), [1, 0]);

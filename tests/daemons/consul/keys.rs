@@ -347,7 +347,10 @@ fn the_command_line_reads_writes_exports_and_imports() {
     let value = |nth| if nth % 25 == 0 { "QUFB".repeat(170_000) } else { String::new() };
     let many: Value =
         (0..300).map(|nth| json!({"key": format!("k{nth:03}"), "flags": nth, "value": value(nth)})).collect();
-    assert_eq!(daemon.holdfast_reads(many.to_string().as_bytes(), &["kv", "import", "-"]).ok(), "Imported 300 keys\n");
+    assert_eq!(
+        daemon.holdfast_reads(many.to_string().as_bytes(), &["kv", "import", "-"]).ok().lines().next(),
+        Some("Imported 300 keys")
+    );
     assert!(daemon.holdfast(&["kv", "export"]).json() == many);
 
     let id = consul.session(LONG);

@@ -31,8 +31,11 @@ fn the_recovery_key_opens_a_snapshot_from_after_a_rotation() {
     assert!(run(&old, &reader, &old, "operator keyring recovery-key").failed(1).contains("denied"));
     here("operator keyring rotate").ok();
     here("var put app/db password=s3cret").ok();
+    here("kv put --flags 7 app/key hi").ok();
     assert_eq!(here("operator keyring recovery-key").ok(), key);
     done(here("operator snapshot save @snap"));
+    let exported = done(here("kv export --snapshot @snap --keyring @key ap")).out;
+    assert!(exported.contains("\"aGk=\"") && exported.contains("\"flags\":7"), "{exported}");
     assert!(here("var export --snapshot @snap app").failed(2).contains("recovery key"));
     assert!(done(here("var export --snapshot @snap --keyring @key app")).out.contains("s3cret"));
 

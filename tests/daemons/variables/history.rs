@@ -143,7 +143,7 @@ fn a_removed_variable_comes_back_until_its_history_is_erased() {
     assert_eq!(deleted(), ["app", "app/db"]);
     var(&daemon, "history --erase --recursive --yes app").ok();
     assert!(deleted().is_empty() && var(&daemon, "history --deleted").ok().contains("apple"));
-    assert!(var(&daemon, "history --erase --recursive --yes app").ok().starts_with("Nothing was erased"));
+    assert!(var(&daemon, "history --erase --recursive --yes app").failed(1).contains("nothing was erased"));
     var(&daemon, "history --erase --recursive --yes --namespace * /").ok();
     var(&daemon, "undo apple").failed(1);
 }

@@ -1443,8 +1443,8 @@ fn key_histories(log: &mut Log) {
         encrypted: encrypted("key-history"),
     };
     log.push(Command::KvHistoryReseal { items: versions.map(item).collect() });
-    log.push(Command::KvHistoryTrim { bytes_max: 4_500 });
     log.push(Command::KvHistoryErase { key: "erase".into(), is_prefix: true });
+    log.push(Command::KvHistoryTrim { bytes_max: 1_500 });
     let saved = snapshot_bytes(&log.state);
     log.push(Command::KvApply(set("plain", 10)));
     log.push(write(Command::KvApply(set("quiet/a", 4)), 1 << 20));

@@ -24,6 +24,16 @@ pub(super) const CALLS: &[Row] = &[
         "Holdfast.KVApply",
         r#"{"Ops":[{"Verb":"delete-cas","Key":"a","Index":3}]}"#,
     ),
+    (
+        "DELETE /v1/holdfast/consul/keys?prefix=a",
+        "",
+        "Holdfast.KVApply",
+        r#"{"Ops":[{"Verb":"delete-tree","Key":"a"}]}"#,
+    ),
+    ("GET /v1/holdfast/consul/deleted?prefix=a", "", "Holdfast.KVDeleted", r#"{"Prefix":"a"}"#),
+    ("GET /v1/holdfast/consul/history?key=a&brief", "", "Holdfast.KVHistory", r#"{"Path":"a","Brief":true}"#),
+    ("GET /v1/holdfast/consul/history?key=a&version=7", "", "Holdfast.KVVersion", r#"{"Path":"a","Version":7}"#),
+    ("DELETE /v1/holdfast/consul/history?key=a", "", "Holdfast.KVHistoryErase", r#"{"Path":"a","Recursive":false}"#),
     ("GET /v1/holdfast/consul/sessions", "", "Holdfast.KVSessionList", "{}"),
     ("DELETE /v1/holdfast/consul/session/s", "", "Holdfast.KVSessionDestroy", r#"{"ID":"s"}"#),
 ];
@@ -36,7 +46,8 @@ fn keys_are_written_only_by_check_and_set() {
         ("PUT /v1/holdfast/consul/key?key=a", "v", 400, missing),
         ("PUT /v1/holdfast/consul/key?key=a&cas=0&acquire=s", "", 400, "acquire is taken only at the Consul port"),
         ("DELETE /v1/holdfast/consul/key?key=a", "", 400, missing),
-        ("DELETE /v1/holdfast/consul/keys", "", 405, "Invalid method"),
+        ("DELETE /v1/holdfast/consul/keys", "", 400, "missing prefix"),
+        ("DELETE /v1/holdfast/consul/history?recursive", "", 400, "missing key"),
         ("GET /v1/holdfast/consul/session/s", "", 405, "Invalid method"),
     ]);
 }

@@ -24,7 +24,6 @@ use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
-use crate::wire::body::var::history::DENIED;
 use crate::wire::body::var::{TxnOp, Variable};
 use crate::wire::methods::{self};
 
@@ -237,7 +236,7 @@ impl Import<'_> {
             let what = if past.incomplete.is_empty() { "" } else { ", as far as the history has had room" };
             let command = undo::command_for(Space::Variables(namespace), tree, past.version);
             let line = format!("\nTo undo this and all later writes to its tree{what}, run {command}");
-            (past.variables.first()?.action != DENIED).then_some(line)
+            undo::is_possible(&past).then_some(line)
         });
         lines.collect()
     }

@@ -75,6 +75,11 @@ pub(in crate::cli) fn preview(
         .ok()
 }
 
+/// Whether a [`preview`] shows something that the caller may undo.
+pub(in crate::cli) fn is_possible(past: &PastResponse) -> bool {
+    count(&past.variables, DENIED) < past.variables.len() as u64
+}
+
 /// Runs `var undo --recursive`.
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
     let (namespace, typed) = (args.target.namespace.as_str(), &args.target.path);

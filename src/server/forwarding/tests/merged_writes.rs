@@ -57,7 +57,8 @@ fn results(pair: &mut Pair, conns: &[ConnId]) -> Vec<Result<(u64, bool), String>
 
 /// Returns the number of writes in each proposed entry that writes keys.
 fn entries(pair: &Pair) -> Vec<usize> {
-    let of_keys = pair.leader.proposed.iter().filter(|it| matches!(it, Command::KvApply(_) | Command::KvBatch { .. }));
+    let of_keys =
+        pair.leader.proposed.iter().filter(|it| matches!(it.inner(), Command::KvApply(_) | Command::KvBatch { .. }));
     of_keys.map(Command::write_count).collect()
 }
 

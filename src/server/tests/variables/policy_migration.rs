@@ -76,7 +76,7 @@ fn stored_policies_keep_their_keys_and_newer_ones_get_none() {
 fn the_history_of_variables_grants_none_of_keys_before_or_after_the_migration() {
     let mut rig = leader();
     let rules = r#"namespace "default" { variables { path "app/*" { capabilities = ["history"] } } }"#.to_owned();
-    let policy = crate::wire::body::acl::AclPolicy { name: "old".into(), rules, ..Default::default() };
+    let policy = AclPolicy { name: "old".into(), rules, ..Default::default() };
     rig.apply_and_notify(Command::AclUpsertPolicies { policies: vec![policy] });
     for is_migrated in [false, true] {
         let state = rig.current_state.load_full();

@@ -217,14 +217,14 @@ fn old_values_follow_a_rotation() {
 
 #[test]
 fn a_restore_makes_a_version_and_brings_back_no_erased_one() {
-    let mut api = Api::new();
+    let mut api = Api(leader());
     api.set("a", "leaked");
     api.set("a", "saved");
     let archive = api.0.save();
     api.ask("DELETE /v1/holdfast/consul/history?key=a", Value::Null);
     let later = api.set("a", "later");
-    force(&mut api.0, &archive);
-    assert_eq!(api.of_key("a", "Author"), json!(["snapshot restore", "token 00000063", "token 00000063"]));
+    assert_eq!(api.0.restore(&archive, 1 << 16).error_msg, "");
+    assert_eq!(api.of_key("a", "Author"), json!(["snapshot restore", "anonymous", "anonymous"]));
     assert_eq!(api.old(ROOT, "a", later), Ok(json!(["bGF0ZXI=", 0])));
     assert!(!api.past("a", later, Duration::ZERO).1);
 }

@@ -98,6 +98,10 @@ func (m *message) records(count int) (records []record) {
 		case recordTypes["SRV"]:
 			r.data = fmt.Sprintf("SRV %d %d %d", m.number(), m.number(), m.number())
 			r.target = m.name()
+		case recordTypes["PTR"]:
+			r.data = "PTR " + m.name()
+		case recordTypes["TXT"]:
+			r.data = fmt.Sprintf("TYPE%d %q", recordType, m.take(length))
 		default:
 			m.take(length)
 			r.data = fmt.Sprintf("TYPE%d", recordType)

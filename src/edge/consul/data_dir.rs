@@ -1,6 +1,6 @@
 //! Reads what programs have registered from the data directory of a Consul agent. Changes nothing.
 //!
-//! Consul 1.7.3 and 1.22 keep one JSON file for each service in `services`, for each check in `checks`, and for the last
+//! Consul 1.7.3 to 1.22 keeps one JSON file for each service in `services`, for each check in `checks`, and for the last
 //! result of each TTL check in `checks/state`. No message repeats a file's contents, which have tokens.
 //!
 //! Consul's user owns the directory, and must not lead root to another file or to a pipe. Everything below it is

@@ -220,7 +220,7 @@ const DEFAULT: &str = "default-secret";
 /// Gives Consul a copy of the recorded data directory, with the files that it was recorded with.
 fn with_data(consul: &ConsulDir, tokens: [&str; 2]) -> TempDir {
     let (data, recorded) =
-        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.7.3"));
+        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.16.4"));
     for folder in ["", "services", "checks", "checks/state"] {
         fs::create_dir_all(data.path().join(folder)).unwrap();
         for file in fs::read_dir(recorded.join(folder)).unwrap().flatten().filter(|it| it.path().is_file()) {

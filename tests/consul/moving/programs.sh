@@ -25,7 +25,7 @@ configure_acls() {
     for name in "${!secret[@]}"; do secret[$name]=$(new_secret); done
     for name in mv0 "${fleet[@]}"; do
         case $name in
-        mv0) tokens="master = \"$management\"" ;;
+        mv0) tokens="initial_management = \"$management\"" ;;
         # This agent gets its default token through the API.
         mv1) tokens='' ;;
         *) tokens="default = \"${secret[default]}\"" ;;

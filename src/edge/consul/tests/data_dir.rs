@@ -1,4 +1,4 @@
-//! Tests with a data directory that Consul 1.7.3 has written.
+//! Tests with data directories that Consul has written.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,13 +15,15 @@ use crate::edge::node::from_consul::Record;
 const FILES: &str = r#"services = [{ name = "filed" port = 81 check { id = "filed-ttl" ttl = "1h" } },
     { name = "both" port = 82 }]"#;
 
-fn recorded() -> ConsulData {
-    ConsulData::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.7.3"), true).unwrap()
-}
-
 #[test]
 fn registrations_keep_their_tokens_results_and_maintenance() {
-    let data = recorded();
+    assert_recording_is_read("tests/consul/data-1.16.4", 1_799_539_649_000);
+    assert_recording_is_read("tests/consul/data-1.7.3", 1_799_079_631_000);
+}
+
+/// Each version has got the same calls. `renewed_at` is the time of the last one for the check `api-ttl`.
+fn assert_recording_is_read(dir: &str, renewed_at: i64) {
+    let data = ConsulData::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), true).unwrap();
     let losses: String = data.losses.iter().map(|loss| &*loss.text).collect();
     assert_eq!((data.losses.len(), &*data.tokens.default), (2, "default-secret"), "{losses}");
     assert!(losses.contains("\"px\" is lost: Kind: the service mesh") && losses.contains("never accepted over HTTP"));
@@ -34,7 +36,7 @@ fn registrations_keep_their_tokens_results_and_maintenance() {
     let api = with_id("api-1");
     assert_eq!((&*api.name, &*api.token, api.extras.weights), ("api", "root-secret", Some([3, 1])));
     let [ttl, alias, http] = &api.checks[..] else { panic!("{}", api.checks.len()) };
-    assert_eq!((ttl.is_warning, &*ttl.output, ttl.renewed_at), (true, "slow", 1_799_079_631_000));
+    assert_eq!((ttl.is_warning, &*ttl.output, ttl.renewed_at), (true, "slow", renewed_at));
     assert_eq!((&*alias.alias_service, &*alias.alias_token), ("resting", "root-secret"));
     assert_eq!((&*http.id, &*http.method, http.timeout_millis), ("service:api-1:2", "POST", 1500));
     assert_eq!((with_id("both").port, with_id("job").checks.len()), (83, 0));

@@ -133,7 +133,7 @@ fn the_acl_routes_know_the_initial_token_a_bootstrap_and_a_large_policy() {
 #[test]
 fn the_first_start_takes_registrations_and_maintenance_from_the_volume() {
     let (rpc, dir) = (own_address(), tempfile::tempdir().unwrap());
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.7.3/.");
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.16.4/.");
     assert!(Command::new("cp").arg("-r").arg(recorded).arg(dir.path()).status().unwrap().success());
     let flags = ["-server", "-bootstrap", "-hcl=service { name = \"filed\" }"];
     let mut agent = start(rpc, dir.path(), &flags);

@@ -1,4 +1,8 @@
 //! Hides the secrets of a check's definition in its output, which may repeat them.
+//!
+//! Anybody who may read an instance sees that output. A secret is also found in Base64, in hexadecimal digits, and with the
+//! escapes of URLs, JSON, shells and HTML. One of fewer than three bytes stays visible, and so does one that a command has
+//! read from a file.
 
 mod command;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 """Runs the parts that the arguments name. The script `run` starts this in its namespaces."""
 
+import json
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -21,14 +22,22 @@ PARTS = {
     "compose": check_compose,
 }
 
+# The public key of RFC 7515, appendix A.3. Like Consul, holdfast checks the key set of a new auth method.
+ISSUERS_KEY = {
+    "kty": "EC",
+    "crv": "P-256",
+    "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
+    "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
+}
+
 
 class Backend(BaseHTTPRequestHandler):
-    """The service that the projects register and check."""
+    """The service that the projects register and check, and the issuer that their auth methods name."""
 
     def do_GET(self) -> None:
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(b"backend")
+        self.wfile.write(json.dumps({"keys": [ISSUERS_KEY]}).encode() if self.path == "/jwks" else b"backend")
 
     def log_message(self, format: str, *args: object) -> None:
         pass

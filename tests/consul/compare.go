@@ -119,7 +119,7 @@ func (p *pair) search(first, count uint64, lists bool) error {
 		}
 		fmt.Println("    =>", f.difference)
 	}
-	fmt.Printf("%d passed, %d failed\n", passed, failed)
+	fmt.Printf("%d passed, %d failed, with %d calls and %d reads\n", passed, failed, p.want.calls, p.want.reads)
 	if failed > 0 {
 		return fmt.Errorf("kinds of difference: %d", len(findings))
 	}

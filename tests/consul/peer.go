@@ -30,6 +30,8 @@ type peer struct {
 	defaultPolicy string
 	// variables has the values that answers have set, such as the ID of a session.
 	variables map[string]string
+	// calls and reads count the generated requests, with those that are repeated.
+	calls, reads int
 }
 
 // start runs the program with no data, in the place of the one before, and waits until its node is in the catalog.
@@ -122,10 +124,12 @@ func (p *peer) requestAs(token, method, path, body string) answer {
 }
 
 func (p *peer) send(c call) answer {
+	p.calls++
 	return p.request("PUT", c.path, c.text())
 }
 
 func (p *peer) read(r read) answer {
+	p.reads++
 	if r.recordType == "" {
 		return p.request("GET", r.path, "")
 	}

@@ -18,7 +18,7 @@ var allowed = []struct {
 	when   func(difference) bool
 	reason string
 }{
-	{re(`\.(CreateIndex|ModifyIndex|Hash|ContentHash)$|(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
+	{re(`\.(CreateIndex|ModifyIndex|Hash|ContentHash)$|^txn \.Index$|(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
 		"Each program chooses its indexes, its hashes, and the IDs of its nodes and sessions."},
 	{re(`\.(Output|Description)$`), isOwnWording,
 		"Each program words its built-in policies and the results of its probes, and Consul's first probe comes late."},
@@ -36,6 +36,9 @@ var allowed = []struct {
 		"A caller's mistake gets 400 or 404, where 500 would tell it to try again, and a denial always gets 403."},
 	{re(`^(catalog/register|acl/.*|txn) status$`), isMeaninglessWrite,
 		"A new node needs an address, a write of ACLs must not name another datacenter, and check-session needs a session."},
+	{re(`^txn (\.(LastContact|KnownLeader|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$|headers\.X-Consul)`),
+		func(d difference) bool { return d.isGotAbsent && !strings.Contains(d.request, `"get`) },
+		"A transaction that gets no key answers like one that writes."},
 	{re(`^kv/.* status$`), isOtherRedirect,
 		"An unclean key is read elsewhere only if it exists there. Its PUT gets 307, as in later versions, and its DELETE no redirect."},
 	{re(`^kv/.*\.LockIndex$`), func(d difference) bool { return d.want == json.Number("0") },

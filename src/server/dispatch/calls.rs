@@ -39,7 +39,7 @@ use crate::server::forwarding::{SessionOpenResult, early_effects, is_on_loopback
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
-use crate::server::tables::calls::{Origin, Step, Written};
+use crate::server::tables::calls::{CALLS_A_STEP, Origin, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::usage::Usage;
@@ -371,7 +371,8 @@ impl Server {
     /// Ends the waits of the calls whose deadlines have passed.
     pub(super) fn on_calls_due(&mut self, now: Instant) {
         let (read_until, cx) = (self.stalls.read_until(now), context!(self, now));
-        while let Some(id) = cx.calls.pop_due(read_until) {
+        for _ in 0..CALLS_A_STEP {
+            let Some(id) = cx.calls.pop_due(read_until) else { break };
             // R1.89: a timeout is not an error. The query runs a last time, on the current leader.
             self.parking.unpark(cx, id);
             let next = match cx.calls.active(id).map(|active| active.step()) {

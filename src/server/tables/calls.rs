@@ -34,6 +34,10 @@ use crate::wire::http::HttpRequest;
 use super::next::Next;
 use super::parked::{GroupPosition, Query};
 
+/// Maximum number of due calls, and of held queries, that continue in one step, so that other connections are served in
+/// between.
+pub(in crate::server) const CALLS_A_STEP: usize = 256;
+
 /// The party that has made a call and gets its answer, with the details needed to reply.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Origin {
@@ -510,9 +514,17 @@ impl Calls {
         }
     }
 
-    /// Routes all held calls again, in arrival order, because some may compete with each other.
+    /// Routes the held calls again, in arrival order, because some may compete with each other. Of the blocking queries,
+    /// which may be tens of thousands, all but the first follow at their own deadlines, which are spread out.
     pub(in crate::server) fn retry_held(&mut self) {
-        self.all_held().into_iter().for_each(|id| self.resume(id, Next::Route));
+        let mut queries = 0;
+        for id in self.all_held() {
+            let is_query = self.active(id).is_some_and(|active| active.fields.min_query_index > 0);
+            queries += usize::from(is_query);
+            if !is_query || queries <= CALLS_A_STEP {
+                self.resume(id, Next::Route);
+            }
+        }
     }
 
     /// Sets a new deadline for a forwarded call.
@@ -671,6 +683,18 @@ mod tests {
         begin(&mut calls, 4);
         assert!(matches!(calls.poll_step(), Some((id, Next::Run)) if id == twice));
         assert!(calls.poll_step().is_none());
+    }
+
+    #[test]
+    fn a_crowd_of_held_queries_is_not_retried_at_once() {
+        let mut calls = Calls::default();
+        for nth in 0..=CALLS_A_STEP + 5 {
+            let id = begin(&mut calls, nth as u64);
+            calls.active(id).unwrap().fields.min_query_index = u64::from(nth < CALLS_A_STEP + 5);
+            calls.enter(id, Step::Held { next: at(999) });
+        }
+        calls.retry_held();
+        assert_eq!((std::iter::from_fn(|| calls.poll_step()).count(), calls.held()), (CALLS_A_STEP + 1, 5));
     }
 
     #[test]

@@ -242,6 +242,9 @@ pub mod wire {
                 Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
             };
         }
+        pub mod extended {
+            pub use crate::wire::entry::extended::Extended;
+        }
         pub mod guarded {
             pub use crate::wire::entry::guarded::Guarded;
         }

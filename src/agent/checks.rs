@@ -24,7 +24,7 @@ use crate::base::service::{
 };
 use crate::base::time::{Instant, WallTime};
 use crate::wire::body::registration::formats::definition_of;
-use crate::wire::entry::check::{CheckList, CheckRecord, kind};
+use crate::wire::entry::check::{CheckRecord, kind};
 
 use self::access::Verdict;
 pub(super) use self::index::Key;
@@ -201,7 +201,7 @@ impl Checks {
     }
 
     /// Returns the checks of an instance. An operator's maintenance takes the place of a program's.
-    pub(super) fn records(&self, instance: &Instance, shown: Shown) -> CheckList {
+    pub(super) fn records<'a>(&'a self, instance: &'a Instance, shown: Shown) -> impl Iterator<Item = CheckRecord<'a>> {
         let orders = self.orders.iter().filter(|order| order.covers(&instance.definition));
         let order = orders.min_by_key(|order| order.is_of_program).map(|order| CheckRecord {
             kind: kind::MAINTENANCE,
@@ -212,7 +212,7 @@ impl Checks {
         });
         let registered_id = instance.definition.registered_id();
         let are_numbered = registered_id.is_none() && instance.definition.checks.len() > 1;
-        let own = (1..).zip(&instance.checks).map(|(nth, check)| {
+        let own = (1..).zip(&instance.checks).map(move |(nth, check)| {
             let id = check.definition.id.as_str();
             let (id, number) = match instance.definition.default_check_number(id) {
                 // A record would cut a long ID, and with it the number.
@@ -221,15 +221,15 @@ impl Checks {
             };
             CheckRecord { id, number, ..check.record(shown) }
         });
-        CheckList::of(own.filter(|record| !record.is_maintenance() || order.is_none()).chain(order))
+        own.filter(move |record| !record.is_maintenance() || order.is_none()).chain(order)
     }
 
     /// Like [`Checks::records`], for the node.
-    pub(super) fn node_records(&self, shown: Shown) -> CheckList {
-        CheckList::of(self.node_checks().map(|check| match check.record(shown) {
+    pub(super) fn node_records(&self, shown: Shown) -> impl Iterator<Item = CheckRecord<'_>> {
+        self.node_checks().map(move |check| match check.record(shown) {
             it if it.is_maintenance() => CheckRecord { id: NODE_MAINTENANCE, name: "Node Maintenance Mode", ..it },
             it => it,
-        }))
+        })
     }
 
     /// Notes the instances that the servers refuse, whose aliases are then critical.
@@ -405,7 +405,7 @@ impl Checks {
     pub(super) fn set_ttl(&mut self, step: &mut Step<'_>, id: &str, status: CheckStatus, output: &str) -> bool {
         let has_changed = self.update(step, id, |step, check| {
             check.renew(step);
-            check.set(step.now, Some(status), output)
+            check.on_reported(step.now, status, output)
         });
         self.save_renewals(step);
         has_changed

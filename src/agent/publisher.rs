@@ -261,10 +261,14 @@ impl Publisher {
             Some(pass) => pass.tokens.clone(),
             None => self.token.offer(info.setup.service_token.as_ref()),
         };
-        let node = NodeReport { checks: checks.node_records(Shown::Published), conditions: self.conditions.clone() };
+        let node = NodeReport {
+            checks: CheckList::of(checks.node_records(Shown::Published)),
+            conditions: self.conditions.clone(),
+        };
         let (mut services, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for (position, instance) in (0..).zip(instances) {
-            let (definition, records) = (&*instance.definition, checks.records(instance, Shown::Published));
+            let (definition, records) =
+                (&*instance.definition, CheckList::of(checks.records(instance, Shown::Published)));
             let (mut passing, mut reason) = summary(&records, &node.checks);
             if passing.is_none() && self.is_health_stale {
                 stale.push(position);

@@ -31,6 +31,8 @@ pub(crate) enum Need {
     NodeHeard,
     /// The reasons for which instances may not grow.
     FreeSpace,
+    /// Whether a member runs an earlier version. `FreeSpace` includes this.
+    Versions,
     HistorySpace,
     AllWaiters,
     Waiters,
@@ -340,16 +342,17 @@ methods! {
     FileSystemList Light => to_node::about_alloc, Namespace (nomad "namespace:read-fs"), COMMON;
     FileSystemStat Light => to_node::about_alloc, Namespace (nomad "namespace:read-fs"), COMMON;
     AgentSelf Light needs(Need::Stats) at_relay(RelayRequest::AgentSelf) => agent::agent_self, AgentRead, COMMON;
-    AgentService Light vital => service::catalog::permissions, Other("filtered") new, COMMON;
+    AgentService Light vital needs(Need::Versions) => service::catalog::permissions, Other("filtered") new, COMMON;
     CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, Rule("operator:read") new, COMMON;
     CaRetire Light => admin::retire_authorities, Management new, COMMON;
     CaRotate Heavy small(cost::never) => admin::rotate_authority, Management new, COMMON;
     HoldfastCatalog Heavy small(cost::catalog) lists(cost::catalog_bytes) lookup of_consul => service::catalog::read,
         Other("filtered") new, COMMON;
-    CatalogBatch Heavy agentless small(cost::never) => service::agentless::batch, Management new, COMMON;
+    CatalogBatch Heavy agentless small(cost::never) needs(Need::Versions) => service::agentless::batch,
+        Management new, COMMON;
     CatalogDeregister Heavy agentless => service::agentless::deregister, Rule("node:write") new,
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    CatalogRegister Heavy agentless => service::agentless::register, Rule("node:write") new,
+    CatalogRegister Heavy agentless needs(Need::Versions) => service::agentless::register, Rule("node:write") new,
         Audit::with(&[Name("Node")]);
     HoldfastConnections Light needs(Need::Connections) at_relay(RelayRequest::Connections) =>
         operator::raft::connections, Rule("operator:read") new, COMMON;

@@ -370,6 +370,8 @@ pub struct Ctx {
     pub refusal_scope: RefusalScope,
     /// The room for new and larger instances, while the data is full. The server sets it for Holdfast.ServicePublish.
     pub instance_reserve: Option<reserve::InstanceReserve>,
+    /// Whether a member may lack the command `Extended`. The server sets it for the methods that register instances.
+    pub has_earlier_member: bool,
     /// Age of this server's state, if it hears the leader but does not keep up with it.
     pub behind_for: Option<Duration>,
     /// Time for which failed checks and silent agents may have gone unrecorded for lack of disk space, if they may.
@@ -399,6 +401,7 @@ impl Ctx {
         Ctx {
             server: Arc::new(server),
             denies_by_default: false,
+            has_earlier_member: false,
             leader_rpc_addr: "".into(),
             cluster_id: "".into(),
             is_leader: false,

@@ -271,7 +271,7 @@ impl State {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn apply_command(&mut self, at: EntryPosition, command: &Command) -> Applied {
         match command {
-            Command::Noop | Command::DigestMark | Command::Unassigned => Applied::default(),
+            Command::Noop | Command::DigestMark => Applied::default(),
             Command::Guarded(guarded) => self.apply_guarded(at, guarded),
 
             Command::NodeRegister { node } => self.nodes.register(at, &node.0),
@@ -435,8 +435,17 @@ impl State {
                 self.register_in_catalog(at, (registration, definitions), namespace, permitted.as_deref())
             }
             Command::CatalogBatch { steps, namespace, permitted } => {
-                self.apply_catalog_batch(at, steps, namespace, permitted.as_deref())
+                self.apply_catalog_batch(at, (steps, service::catalog::Limits::BATCH), namespace, permitted.as_deref())
             }
+            Command::Extended(extended) => match &*extended.0 {
+                Command::CatalogBatch { steps, namespace, permitted } => self.apply_catalog_batch(
+                    at,
+                    (steps, service::catalog::Limits::EXTENDED),
+                    namespace,
+                    permitted.as_deref(),
+                ),
+                other => self.apply_command(at, other),
+            },
             Command::CatalogDeregister { removal, permitted } => {
                 self.carry_out(at, self.plan_removal(removal), permitted.as_deref())
             }

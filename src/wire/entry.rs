@@ -20,6 +20,7 @@ mod codec;
 pub(crate) mod consul_acl;
 pub(crate) mod consul_auth;
 pub(crate) mod enrolment;
+pub(crate) mod extended;
 mod extras;
 pub(crate) mod guarded;
 pub(crate) mod history;
@@ -714,8 +715,9 @@ commands! {
     /// From this entry on, the state records which policies, roles, tokens, auth methods and binding rules are deleted,
     /// and a later snapshot of a lost cluster brings none of them back. Proposed by the leader before a rebuild.
     117 "RestoreRequestType" AclDeletionsRecord,
-    /// Keeps this number free. Whoever takes it replaces this row, and its arm in `State::apply_command`.
-    118 "NoopRequestType" Unassigned,
+    /// Like the command in it, but instances and nodes may have a locality. In the catalog, a check may have an interval
+    /// and a timeout, and an instance or a node 512 checks instead of 16.
+    118 "ServiceRegistrationUpsertRequestType" Extended(body: extended::Extended),
     /// Like the write to keys that it carries, and records the changes in the history of keys.
     119 "KVSRequestType" KvVersioned(body: history::KvVersioned),
     /// Begins the history of keys, records a part of its backlog, and then makes room as [`Command::HistoryTrim`] does.
@@ -760,6 +762,7 @@ impl Command {
         match self {
             Command::WithSecrets(with) => with.command.inner(),
             Command::Guarded(guarded) => &guarded.command,
+            Command::Extended(extended) => &extended.0,
             Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &versioned.command,
             Command::KvVersioned(versioned) => &versioned.command,
             _ => self,
@@ -795,7 +798,7 @@ impl Command {
 
     /// Returns the registrations of nodes without an agent that the command has.
     pub(crate) fn catalog_registrations(&self) -> impl Iterator<Item = &catalog::CatalogRegistration> {
-        let (one, steps) = match self {
+        let (one, steps) = match self.inner() {
             Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. } => {
                 (Some(&**registration), &[][..])
             }

@@ -173,6 +173,7 @@ impl ProgramCall {
             is_consul_token: false,
             is_drained: own.is_drained,
             obstacle: None,
+            takes_large: true,
             ..ServicePermissions::default()
         })
     }

@@ -6,8 +6,8 @@ use super::Draft;
 use crate::api::service::agent_call::{AgentCall, AgentRequest};
 use crate::base::secret::Token;
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, Maintenance, OUTPUT_BYTES_MAX, Program,
-    REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
+    CheckDefinition, CheckKind, Definition, Maintenance, Program, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source,
+    Usage, check_unreserved, in_alias_circles, in_field,
 };
 use crate::wire::body::registration::formats::{check_of, definition_of};
 use crate::wire::body::registration::{Registration, ServicePermissions, TOKEN_BYTES_MAX};
@@ -64,10 +64,12 @@ pub(super) fn changes_node_check(request: &AgentRequest, check: &CheckDefinition
     }
 }
 
-/// Checks the reason for a program's maintenance.
-pub(super) fn check_reason(reason: &str) -> Result<(), String> {
-    let fits = reason.len() <= OUTPUT_BYTES_MAX;
-    if fits { Ok(()) } else { Err(invalid(format_args!("reason has at most {OUTPUT_BYTES_MAX} bytes"))) }
+/// Returns Consul's error for the ID of a service or of a check that the agent lacks.
+pub(super) fn unknown(what: &str, id: &str) -> String {
+    with_status(
+        404,
+        format_args!("Unknown {what} ID {id:?}. Ensure that the {what} ID is passed, not the {what} name."),
+    )
 }
 
 /// Applies a request, or changes nothing and returns its error.
@@ -75,8 +77,8 @@ pub(super) fn apply(all: &mut Vec<Arc<Definition>>, edit: Edit<'_>) -> Result<()
     let request = edit.request;
     let old = target(&*all, request);
     let new = match request.call {
-        AgentCall::Deregister => None,
-        AgentCall::RemoveCheck if old.is_none() => None,
+        AgentCall::Deregister if old.is_some() => None,
+        AgentCall::RemoveCheck if old.is_none() => return Err(unknown("check", &request.id)),
         _ => Some(edited(old, edit)?),
     };
     let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
@@ -128,14 +130,6 @@ pub(super) fn apply_over(
     apply(&mut all, edit)?;
     let kept_checks = is_first || draft.files.overridden.get(&request.id) != Some(&false);
     let keeps_checks = kept_checks && !matches!(request.call, AgentCall::Register(_, true));
-    let count = |new: &Definition| {
-        new.checks.iter().filter(|check| !check.is_maintenance()).count() + file.checks_beside(new).count()
-    };
-    if keeps_checks && target(&all, request).is_some_and(|new| count(new) > CHECKS_PER_OWNER_MAX) {
-        return Err(invalid(format_args!(
-            "an instance has at most {CHECKS_PER_OWNER_MAX} checks, with those of its file"
-        )));
-    }
     draft.all = all;
     draft.files.overridden.insert(request.id.clone(), keeps_checks);
     Ok(())
@@ -168,9 +162,9 @@ fn edited(old: Option<&Definition>, edit: Edit<'_>) -> Result<Definition, String
         _ if request.registration().is_some() || id.is_empty() => owned_by_caller(old, edit),
         Some(old) => old.clone(),
         None if matches!(call, AgentCall::AddChecks(_)) => {
-            return Err(invalid(format_args!("ServiceID {id:?} does not exist")));
+            return Err(with_status(404, format_args!("ServiceID {id:?} does not exist")));
         }
-        None => return Err(with_status(404, format_args!("Unknown service ID {id:?}"))),
+        None => return Err(unknown("service", id)),
     };
     match call {
         AgentCall::Register(..) | AgentCall::AddChecks(_) => {
@@ -190,7 +184,6 @@ fn edited(old: Option<&Definition>, edit: Edit<'_>) -> Result<Definition, String
         AgentCall::RemoveCheck => checks.retain(|check| check.id != *id),
         AgentCall::Maintain(None) => maintenance = None,
         AgentCall::Maintain(Some(reason)) => {
-            check_reason(reason)?;
             // A maintenance keeps its first reason, as in Consul.
             let check = maintenance.get_or_insert_with(|| CheckDefinition::new(CheckKind::Maintenance(reason.clone())));
             if check.registrant.is_empty() {
@@ -230,14 +223,12 @@ fn owned_by_caller(old: Option<&Definition>, edit @ Edit { request, .. }: Edit<'
 /// Adds a check. One that is registered again keeps its place and its status.
 fn put(checks: &mut Vec<CheckDefinition>, mut new: CheckDefinition) -> Result<(), String> {
     in_field("CheckID", check_unreserved(&new.id)).map_err(invalid)?;
-    let has_room = checks.len() < CHECKS_PER_OWNER_MAX;
     match checks.iter_mut().find(|old| old.id == new.id) {
         Some(old) => {
             new.inherit(old);
             *old = new;
         }
-        None if has_room => checks.push(new),
-        None => return Err(invalid(format_args!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"))),
+        None => checks.push(new),
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::api::service::checks::{CheckRow, Owner};
 use crate::base::service::{CheckStatus, Definition, Program};
 use crate::state::service::DRAINED;
 use crate::wire::body::registration::{CONTENT_HASH, ServicePermissions};
-use crate::wire::class::with_status;
+use crate::wire::class::{PERMISSION_DENIED, with_status};
 use crate::wire::entry::check::{CheckRecord, kind};
 use crate::wire::entry::service::InstanceDetails;
 
@@ -42,11 +42,14 @@ pub(super) fn render(
     let writes_node = permissions.has_acls && permissions.writes_node && !request.is_token_lent;
     let shown = if is_loopback || writes_node { Shown::Private } else { Shown::Last };
     let readable = BTreeSet::from_iter(&permissions.readable);
-    let is_visible = |one: &&Instance| {
-        let one = &one.definition;
-        (one.details().is_some() || one.namespace == permissions.namespace) && readable.contains(&one.name)
-    };
-    let (mut visible, wanted) = (wanted(agent, read, &request.id).filter(is_visible), &request.id);
+    let is_served =
+        |one: &&Instance| one.definition.details().is_some() || one.definition.namespace == permissions.namespace;
+    let is_readable = |one: &&Instance| readable.contains(&one.definition.name);
+    let served = || wanted(agent, read, &request.id).filter(is_served);
+    if !matches!(read, Read::Services | Read::Checks) && served().any(|one| !is_readable(&one)) {
+        return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token may not read this service")));
+    }
+    let (mut visible, wanted) = (served().filter(is_readable), &request.id);
     let found = match read {
         Read::Services => {
             let listed = visible.filter(|one| agent.checks().hidden_until(one).is_none());
@@ -58,7 +61,7 @@ pub(super) fn render(
         }
         Read::Service(_) => {
             let instance =
-                visible.next().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
+                visible.next().ok_or_else(|| with_status(404, format_args!("unknown service ID: {wanted}")))?;
             let mut json = service(agent, &instance.definition).1;
             json[CONTENT_HASH] = content_hash(agent, &instance.definition).into();
             json
@@ -121,12 +124,25 @@ fn health(agent: &Agent, instance: &Instance, permissions: &ServicePermissions) 
         () => "passing",
     };
     let shown = own.into_iter().chain(of_node.into_iter().filter(|_| permissions.reads_node));
-    let rows: Vec<_> = shown.map(|(_, row)| row).collect();
+    let rows: Vec<_> = shown.map(|(_, row)| as_in_health(row)).collect();
     json!({ "AggregatedStatus": status, "Service": service(agent, &instance.definition).1, "Checks": rows })
 }
 
+/// Gives a check the fields that it has in `agent/health`, where Consul writes the struct of its Go client.
+fn as_in_health(mut row: Value) -> Value {
+    row["Definition"] = json!({
+        "Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s", "HTTP": "", "Header": null,
+        "Method": "", "Body": "", "TLSServerName": "", "TLSSkipVerify": false, "TCP": "", "TCPUseTLS": false, "UDP": "",
+        "GRPC": "", "OSService": "", "GRPCUseTLS": false,
+    });
+    if let Value::Object(fields) = &mut row {
+        fields.retain(|name, _| !matches!(&**name, "Interval" | "Timeout"));
+    }
+    row
+}
+
 fn node_checks(agent: &Agent, shown: Shown) -> Vec<(String, Value)> {
-    agent.checks().node_records(shown).iter().map(|record| check(agent, None, record)).collect()
+    agent.checks().node_records(shown).map(|record| check(agent, None, record)).collect()
 }
 
 /// Returns the checks of an instance, which are critical if there is an `obstacle` to its traffic.
@@ -139,7 +155,7 @@ fn checks(agent: &Agent, instance: &Instance, obstacle: Option<&'static str>, sh
         }
         check(agent, Some(owner), record)
     };
-    agent.checks().records(instance, shown).iter().map(row).collect()
+    agent.checks().records(instance, shown).map(row).collect()
 }
 
 fn check(agent: &Agent, owner: Option<Owner<'_>>, record: CheckRecord<'_>) -> (String, Value) {

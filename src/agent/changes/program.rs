@@ -9,7 +9,7 @@ use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::api::service::agent_call::{AgentCall, AgentRequest, Read};
 use crate::base::id::CallId;
-use crate::base::service::{CheckStatus, Definition, Maintenance, Usage, service_of_long_id};
+use crate::base::service::{CheckStatus, Definition, Maintenance, Usage, is_large, service_of_long_id};
 use crate::wire::body::registration::ServicePermissions;
 use crate::wire::class::with_status;
 
@@ -19,6 +19,8 @@ use super::{Draft, Stage, edits, lists};
 
 const ORDERED: &str = "an operator's maintenance continues; `holdfast service maintenance --disable` ends it";
 const CONFIGURED: &str = "this is in the agent's configuration; change it there";
+const TOO_LARGE_FOR_SERVERS: &str =
+    "all servers must run this version first, because earlier ones take fewer Tags, Meta and TaggedAddresses";
 
 #[derive(Default)]
 pub(super) struct ProgramCall {
@@ -84,6 +86,11 @@ impl ProgramCall {
         let has_configured_check = others.any(|it| is_configured_check(agent, &it.id));
         if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));
+        }
+        if self.permissions.as_ref().is_some_and(|permissions| !permissions.takes_large)
+            && self.request.registration().is_some_and(|new| is_large(&new.meta, &new.tags, &new.extras))
+        {
+            return Err(TOO_LARGE_FOR_SERVERS.to_owned());
         }
         // Only the servers know whether a long ID is that of another node's instance.
         if matches!(self.request.call, AgentCall::Deregister)
@@ -153,10 +160,9 @@ impl ProgramCall {
         }
         let id = &self.request.id;
         if self.permissions.as_ref().is_none_or(|permissions| permissions.namespace != instance.namespace) {
-            return Err(with_status(404, format_args!("Unknown service ID {id:?}")));
+            return Err(edits::unknown("service", id));
         }
         let (is_on, reason) = (reason.is_some(), reason.unwrap_or_default());
-        edits::check_reason(&reason)?;
         let Definition { namespace, name, port, .. } = instance.clone();
         let id = instance.registered_id().map(str::to_owned);
         self.order = Some((Maintenance { namespace, name, port, reason, is_of_program: true, id }, is_on));
@@ -173,7 +179,7 @@ impl ProgramCall {
         let accessor = self.accessor.take();
         let id = &self.request.id;
         if target.is_none() && !is_configured_check(agent, id) {
-            return Err(with_status(404, format_args!("Unknown check ID {id:?}")));
+            return Err(edits::unknown("check", id));
         }
         if target.and_then(|one| one.check(id)?.ttl()).is_none() {
             return Err(with_status(400, format_args!("CheckID {id:?} does not have associated TTL")));

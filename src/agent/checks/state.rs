@@ -8,6 +8,7 @@ use crate::base::service::{Check, CheckDefinition, CheckKind, CheckStatus, Probe
 use crate::base::time::{Instant, WallTime, format_duration};
 use crate::config::node::url::CheckUrl;
 use crate::wire::entry::check::{CheckRecord, kind, printable_output};
+use crate::wire::json::go_duration_text;
 
 use super::schedule::Schedule;
 
@@ -15,6 +16,8 @@ use super::schedule::Schedule;
 const ANSWER_MARGIN: Duration = Duration::from_secs(10);
 /// The same for a command, which is answered only once its processes have ended.
 const KILL_MARGIN: Duration = Duration::from_secs(2);
+/// Maximum length of a program's report that the agent shows, in bytes, as in Consul.
+const REPORT_BYTES_MAX: usize = 4096;
 
 const NOT_KILLED: &str = "timed out, and cannot be killed; the command runs again once its last run has ended";
 pub(in crate::agent) const NOT_PASSED: &str = "the check has not passed yet";
@@ -36,11 +39,14 @@ pub(crate) struct CheckState {
     /// The kind and the target as the servers show them.
     kind: &'static str,
     target: String,
+    times: [String; 2],
     /// `None` while too few probes in a row have passed or failed.
     pub(in crate::agent) status: Option<CheckStatus>,
     output: String,
     /// The output that is published, which may lag behind.
     reported: String,
+    /// A program's report, if that is more than `output`. Only the agent shows it.
+    verbatim: String,
     /// The output of the last command that has passed.
     private: String,
     /// Consecutive failed probes.
@@ -87,6 +93,13 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
     }
 }
 
+/// Returns the interval and the timeout as Consul's API shows them.
+fn shown_times(check: &CheckDefinition) -> [String; 2] {
+    let text = |time: Duration| go_duration_text(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
+    let of_probe = check.probe().filter(|_| check.shown_times[0].is_empty());
+    of_probe.map_or_else(|| check.shown_times.clone(), |probe| [probe.interval, probe.timeout].map(text))
+}
+
 impl CheckState {
     pub(super) fn new(now: Instant, definition: CheckDefinition) -> CheckState {
         let (status, output) = match (&definition.kind, definition.saved.status) {
@@ -100,9 +113,11 @@ impl CheckState {
         CheckState {
             kind,
             target,
+            times: shown_times(&definition),
             status,
             reported: output.clone(),
             output,
+            verbatim: String::new(),
             private: String::new(),
             failures: 0,
             successes: 0,
@@ -125,7 +140,7 @@ impl CheckState {
 
     /// Returns the state under a definition that it [continues as](CheckState::continues_as).
     pub(super) fn redefined(self, definition: CheckDefinition) -> CheckState {
-        CheckState { target: describe(&definition.kind).1, definition, ..self }
+        CheckState { target: describe(&definition.kind).1, times: shown_times(&definition), definition, ..self }
     }
 
     /// Takes the status of the check that a program has replaced with this one, so that the instance does not flap.
@@ -263,6 +278,7 @@ impl CheckState {
     pub(super) fn on_probed(&mut self, step: &mut Step<'_>, (result, output): (CheckStatus, &str)) -> bool {
         self.probing = None;
         self.schedule.on_ended(step.now);
+        let output = &output[..output.floor_char_boundary(self.output_bytes_max())];
         let (private, output) = if result == CheckStatus::Passing { (output, "") } else { ("", output) };
         self.private = printable_output(private);
         let passed = result != CheckStatus::Critical;
@@ -284,13 +300,34 @@ impl CheckState {
         }
     }
 
+    fn output_bytes_max(&self) -> usize {
+        match self.definition.output_bytes_max as usize {
+            0 => REPORT_BYTES_MAX,
+            given => given.min(REPORT_BYTES_MAX),
+        }
+    }
+
+    /// Like [`CheckState::set`], for a program's report, which is cut in Consul's words.
+    pub(super) fn on_reported(&mut self, now: Instant, status: CheckStatus, output: &str) -> bool {
+        let kept = &output[..output.floor_char_boundary(self.output_bytes_max())];
+        let shown = match kept.len() < output.len() {
+            true => format!("{kept} ... (captured {} of {} bytes)", kept.len(), output.len()),
+            false => kept.to_owned(),
+        };
+        let is_news = self.set(now, Some(status), &shown);
+        if shown != self.output {
+            self.verbatim = shown;
+        }
+        is_news
+    }
+
     /// Sets the result. Returns whether to report it at once: it has another status, or is the first of all.
     pub(super) fn set(&mut self, now: Instant, status: Option<CheckStatus>, output: &str) -> bool {
         let has_changed = status != self.status;
         if has_changed {
             self.critical_since = now;
         }
-        (self.status, self.output) = (status, printable_output(output));
+        (self.status, self.output, self.verbatim) = (status, printable_output(output), String::new());
         has_changed || (status.is_none() && self.reported.is_empty())
     }
 
@@ -314,11 +351,13 @@ impl CheckState {
         let output = match shown {
             Shown::Published if self.has_new_output() => &self.reported,
             Shown::Private if self.output.is_empty() => &self.private,
+            Shown::Last | Shown::Private if !self.verbatim.is_empty() => &self.verbatim,
             _ => &self.output,
         };
         let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
         let (id, notes) = (&*self.definition.id, &*self.definition.notes);
-        CheckRecord { id, name, kind, target, status, output, notes, ..CheckRecord::default() }
+        let times = self.times.each_ref().map(String::as_str);
+        CheckRecord { id, name, kind, target, status, output, notes, times, ..CheckRecord::default() }
     }
 
     /// Returns the time at which the instance is removed if the check stays critical.

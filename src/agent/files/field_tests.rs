@@ -38,7 +38,7 @@ const OF_SERVICE: [(&str, Fate); 23] = [
     (r#"proxy { destination_service_name = "b" }"#, Lost),
     (r#"connect { native = true }"#, Lost),
     (r#"connect { sidecar_service {} }"#, Lost),
-    (r#"locality { zone = "z" }"#, Lost),
+    (r#"locality { zone = "z" }"#, Effect),
     (r#"namespace = "default""#, Nothing),
     (r#"partition = "default""#, Nothing),
 ];
@@ -47,7 +47,7 @@ const HTTP: &str = r#"http = "https://a" interval = "1s" failures_before_critica
 const INTERVAL: &str = r#"interval = "1s""#;
 
 /// Each field follows the others that it needs.
-const OF_CHECK: [(&str, &str, Fate); 39] = [
+const OF_CHECK: [(&str, &str, Fate); 40] = [
     (HTTP, r#"interval = "10ms""#, Lost),
     (HTTP, r#"id = "c""#, Effect),
     (HTTP, r#"name = "c""#, Effect),
@@ -63,6 +63,7 @@ const OF_CHECK: [(&str, &str, Fate); 39] = [
     (HTTP, r#"body = "b""#, Effect),
     (HTTP, r#"disable_redirects = true"#, Effect),
     (HTTP, r#"output_max_size = 4096"#, Lost),
+    (HTTP, r#"output_max_size = 100"#, Effect),
     (INTERVAL, r#"tcp = "a:1""#, Effect),
     (r#"tcp = "a:1" interval = "1s""#, r#"tcp_use_tls = true"#, Effect),
     (INTERVAL, r#"udp = "a:1""#, Lost),

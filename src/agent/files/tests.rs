@@ -116,8 +116,8 @@ fn a_check_that_cannot_run_stays_with_its_service() {
         assert!(matches!(kind, CheckKind::Unserved(why) if why.contains(cause)), "{fields}: {kind:?}");
         assert!(said.starts_with("a:2: ") && !said.contains("hunter2"), "{said}");
     }
-    let many = one(&format!("service {{ name = \"web\" {} }}", "checks { ttl = \"1s\" } ".repeat(18)));
-    assert!(matches!(many.services[0].checks[15..], [CheckDefinition { kind: CheckKind::Unserved(_), .. }]));
+    let many = one(&format!("service {{ name = \"web\" {} }}", "checks { ttl = \"1s\" } ".repeat(600)));
+    assert_eq!(many.services[0].checks.iter().filter_map(CheckDefinition::ttl).count(), 600);
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl Rig {
     fn assert_published(&mut self) {
         let checks = self.agent.checks();
         let own = checks.instances().iter().map(|one| {
-            let passes = checks.records(one, Shown::Published).iter().all(|it| it.status == Some(CheckStatus::Passing));
+            let passes = checks.records(one, Shown::Published).all(|it| it.status == Some(CheckStatus::Passing));
             (self.agent.consul_id(&one.definition), (one.definition.port, passes))
         });
         let own = BTreeMap::from_iter(own);

@@ -19,6 +19,7 @@ use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
 use crate::wire::class::{ACL_NOT_FOUND, ErrorKind, PERMISSION_DENIED};
+use crate::wire::methods::{CatalogRegister, RpcMethod};
 use crate::wire::patch::has_field;
 
 use super::identity::{Identity as SignedIdentity, Verification};
@@ -348,6 +349,7 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
         Permission::Management => acl.management,
         Permission::AclOrManagement => acl.management || acl.writes_consul_acls().is_some(),
+        Permission::Rule(_) if acl.has_consul_rules() && method == CatalogRegister::NAME => true,
         Permission::NodeRead | Permission::AgentRead | Permission::Variables(_) | Permission::Rule(_) => {
             acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
         }

@@ -60,6 +60,12 @@ impl<'a> Query<'a> {
             match (percent_decode(name, true), percent_decode(value, true)) {
                 (Some(name), Some(value)) if name == "next_token" => pairs.push((name, page_token::decode(value))),
                 (Some(name), Some(value)) => pairs.push((name, value)),
+                // These are only shown, and must not keep a failure or a maintenance from taking effect.
+                (Some(name), None) if name == "note" || name == "reason" => {
+                    let text =
+                        percent_encoding::percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned();
+                    pairs.push((name, text.into()));
+                }
                 _ => return Err(refusal(400, "invalid URL escape in query")),
             }
         }

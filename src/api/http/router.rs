@@ -17,6 +17,8 @@ use super::{ConsulAgent, Plan};
 /// Bytes of JSON that a variable may take for each byte of its items, and for everything else.
 const JSON_PER_ITEM_BYTE: usize = 16;
 const JSON_EXTRA_BYTES: usize = 1024 * 1024;
+/// Maximum size of the JSON that registers an instance, a check or a node, in bytes.
+const REGISTRATION_BYTES_MAX: usize = 512 * 1024;
 
 /// The group of the paths outside `/v1`.
 pub(super) const ROOT: &str = "/";
@@ -82,6 +84,8 @@ impl Route {
 pub(crate) enum Size {
     /// [`SMALL_BODY_BYTES`].
     Small,
+    /// [`REGISTRATION_BYTES_MAX`].
+    Registration,
     /// `consul.max_value_size`, for a body that is the value of a key.
     Value,
     /// `consul.max_value_size`, for any other body.
@@ -101,6 +105,7 @@ impl Size {
     pub(super) fn excess(self, bytes: usize, agent: &ConsulAgent, variable_bytes: usize) -> Option<String> {
         let limit = match self {
             Size::Small => SMALL_BODY_BYTES,
+            Size::Registration => REGISTRATION_BYTES_MAX,
             Size::Value | Size::Values => agent.max_value_bytes,
             // JSON writes a line break or a quote as two bytes.
             Size::Rules => 2 * hcl::MAX_TEXT_BYTES + SMALL_BODY_BYTES,

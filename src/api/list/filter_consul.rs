@@ -17,7 +17,7 @@ pub(super) static LACKING: LazyLock<[(&str, Vec<u8>); 4]> = LazyLock::new(|| {
     [
         ("ServicePort", flat),
         ("Weights", json!({"Kind": "", "SocketPath": "", "Connect": connect, "Proxy": proxy, "PeerName": ""})),
-        ("CheckID", json!({"Interval": "", "Timeout": "", "ExposedPort": 0, "PeerName": ""})),
+        ("CheckID", json!({"PeerName": ""})),
         ("Datacenter", json!({"Partition": "", "PeerName": ""})),
     ]
     .map(|(marker, fields)| (marker, owned(|e| pack(&fields, e))))

@@ -5,7 +5,7 @@ use crate::base::service::CheckStatus;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::registration::{DEREGISTER, PermissionQuery, RegisteredCheck, Registration};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct AgentRequest {
     pub(crate) call: AgentCall,
     /// The subject: the ID of a check or of an instance (empty for the node), or the name of a service or of the agent.
@@ -15,7 +15,7 @@ pub(crate) struct AgentRequest {
     pub(crate) query: QueryOptions,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum AgentCall {
     /// Registers an instance. With `true`, it loses the checks that the registration lacks.
     Register(Box<Registration>, bool),
@@ -48,12 +48,18 @@ pub(crate) enum AgentCall {
 pub(crate) struct TokenOrders {
     pub(crate) default: Option<Token>,
     pub(crate) dns: Option<Token>,
+    /// The token for the services of Consul's files.
+    pub(crate) files: Option<Token>,
 }
 
 impl TokenOrders {
     /// Returns these orders, and the `earlier` ones for the other tokens.
     pub(crate) fn or(self, earlier: TokenOrders) -> TokenOrders {
-        TokenOrders { default: self.default.or(earlier.default), dns: self.dns.or(earlier.dns) }
+        TokenOrders {
+            default: self.default.or(earlier.default),
+            dns: self.dns.or(earlier.dns),
+            files: self.files.or(earlier.files),
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
+use std::sync::Arc;
+
 use crate::api::answer::{Call, HandlerError, HandlerResult, body, coded, stored};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
@@ -8,12 +10,13 @@ use crate::api::node::leave;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::service::{
-    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address_or_host,
+    CHECKS_PER_OWNER_MAX, CheckStatus, check_id, check_locality, check_meta, check_node_pairs, check_registered_name,
+    check_registered_tags, in_field, parse_address_or_host,
 };
 use crate::base::uuid::is_uuid;
 use crate::state::node::Node;
-use crate::state::service::ServiceUsage;
-use crate::state::service::catalog::{BATCH_INSTANCES_MAX, FIRST_INSTANCES_MAX, Plan};
+use crate::state::service::catalog::{Limits, Plan};
+use crate::state::service::{Instance, ServiceUsage};
 use crate::state::{ApplyResult, State};
 use crate::wire::body::agentless::{BatchRequest, DeregisterRequest, RegisterRequest};
 use crate::wire::body::query::{GenericResponse, WriteMeta};
@@ -29,18 +32,18 @@ use super::write::NAMESPACE_MAX;
 
 /// Maximum number of changes in a batch, and its size in bytes.
 pub(crate) const BATCH_STEPS_MAX: usize = 256;
-const BATCH_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 /// The error for a caller that is not on loopback, or whose forwarder cannot vouch for that.
 pub(crate) const NOT_LOCAL: &str = "Permission denied: without ACLs, a node that has no agent can be changed only over \
                                     loopback, at a server, a trusted relay or a registered agent of its region; an \
                                     agent without a certificate must be in the servers' consul.local_networks";
 
-/// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
-const REQUEST_BYTES_MAX: usize = 128 * 1024;
-/// Maximum number of checks in a request. Each rewrites the checks of its owner while all other writes wait.
-const CHECKS_MAX: usize = 128;
+/// Maximum size of a registration, in bytes.
+const REQUEST_BYTES_MAX: usize = 512 * 1024;
+/// Maximum number of checks in a request.
+const CHECKS_MAX: usize = CHECKS_PER_OWNER_MAX;
 /// Maximum size of the JSON that defines a check, in bytes.
-const DEFINITION_BYTES_MAX: usize = 2048;
+const DEFINITION_BYTES_MAX: usize = 8192;
 
 pub(in crate::api) fn register(request: &Call<'_, CatalogRegister>, state: &State, ctx: &Ctx) -> HandlerResult {
     let RegisterRequest { definitions, registration: mut new, write } = request.arguments()?;
@@ -55,7 +58,9 @@ pub(in crate::api) fn register(request: &Call<'_, CatalogRegister>, state: &Stat
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
     }
     let takes_id = prepare(&mut new, &definitions, || secret_uuid(ctx, 0), state, ctx)?;
-    let plan = state.plan_registration(&new, &definitions, namespace, (BATCH_INSTANCES_MAX, takes_id));
+    let is_extended = is_extended(&new, ctx);
+    let limits = if is_extended { Limits::EXTENDED } else { Limits::BATCH };
+    let plan = state.plan_registration(&new, &definitions, namespace, (limits, takes_id));
     let plan = plan.map_err(|why| coded(400, why))?;
     let permitted = permitted(&plan, &access, ctx)?;
     require_room(&plan, namespace, state)?;
@@ -64,17 +69,23 @@ pub(in crate::api) fn register(request: &Call<'_, CatalogRegister>, state: &Stat
     let is_added = new.instance.as_ref().is_some_and(|it| !is_known(&it.details.id));
     let count = stored.map_or(0, |node| state.instance_count_on(&node.id));
     // Registrations in flight may fill the node before this one is applied.
-    let is_large = is_added || (new.instance.is_some() && count > FIRST_INSTANCES_MAX);
+    let is_large = is_added || (new.instance.is_some() && count > Limits::FIRST.instances);
     let namespace = namespace.clone();
-    let command = if is_large || takes_id {
+    let command = if is_large || takes_id || is_extended {
         let steps = vec![CatalogStep { registration: Some(new), definitions, takes_id, ..CatalogStep::default() }];
-        Command::CatalogBatch { steps, namespace, permitted }
+        Command::CatalogBatch { steps, namespace, permitted }.extended_if(is_extended)
     } else if definitions.iter().all(String::is_empty) {
         Command::CatalogRegister { registration: Box::new(new), namespace, permitted }
     } else {
         Command::CatalogRegisterDefined { registration: Box::new(new), namespace, permitted, definitions }
     };
     Ok(outcome(&plan, command, state))
+}
+
+/// Whether a registration takes the command `Extended`. One with checks does if it can, because others in flight may add
+/// to them.
+fn is_extended(new: &CatalogRegistration, ctx: &Ctx) -> bool {
+    new.is_extended() || (!new.checks.is_empty() && !ctx.has_earlier_member)
 }
 
 /// Validates a registration, and completes it with its datacenter and, if it has no ID, with `new_id`.
@@ -119,7 +130,9 @@ pub(in crate::api) fn batch(request: &Call<'_, CatalogBatch>, state: &State, ctx
         *takes_id = prepare(new, definitions, || secret_uuid(ctx, nth), state, ctx)?;
     }
     let namespace = &ctx.server.consul_namespace;
-    let command = Command::CatalogBatch { steps, namespace: namespace.clone(), permitted: None };
+    let needs_extension = steps.iter().flat_map(|step| &step.registration).any(|new| is_extended(new, ctx));
+    let command =
+        Command::CatalogBatch { steps, namespace: namespace.clone(), permitted: None }.extended_if(needs_extension);
     let (after, result) = state.trial(command.clone());
     if let ApplyResult::Refused(why) = result {
         return Err(stored(&why));
@@ -156,17 +169,34 @@ pub(in crate::api) fn deregister(request: &Call<'_, CatalogDeregister>, state: &
     // The command knows an instance only by the ID that its user has given.
     let node_id = state.agentless_node(&removal.node).map_or("", |node| &node.id);
     if state.instance_with_id(node_id, &removal.service_id).is_none() {
-        if let Some(instance) = state.instances_on(node_id).find(|it| *it.spec.name.id == removal.service_id) {
+        let is_meant = |it: &&Arc<Instance>| {
+            *it.spec.name.id == removal.service_id || it.consul_id().eq_ignore_ascii_case(&removal.service_id)
+        };
+        if let Some(instance) = state.instances_on(node_id).find(is_meant) {
             instance.consul_id().clone_into(&mut removal.service_id);
         } else if let Some(why) = misdirected(&removal.service_id, node_id, &access, state, ctx) {
             return Err(coded(400, why));
         }
+    }
+    if let Some(id) = stored_check_id(&removal.check_id, node_id, state) {
+        id.clone_into(&mut removal.check_id);
     }
     let plan = state.plan_removal(&removal);
     let clears_node = state.agentless_node(&removal.node).is_some_and(|it| access.acl.clears_consul_node(&it.name))
         && plan.affected().all(|name| *name.namespace == *ctx.server.consul_namespace);
     let permitted = if clears_node { Some(plan.service_keys()) } else { permitted(&plan, &access, ctx)? };
     Ok(outcome(&plan, Command::CatalogDeregister { removal, permitted }, state))
+}
+
+/// Returns the ID of a node's check that has this one or else, as in Consul, this one in another letter case.
+fn stored_check_id<'a>(wanted: &str, node_id: &str, state: &'a State) -> Option<&'a str> {
+    if wanted.is_empty() {
+        return None;
+    }
+    let of_node = state.node_report(node_id).map(|report| &report.checks);
+    let lists = state.instances_on(node_id).map(|instance| &instance.checks).chain(of_node);
+    let ids = lists.flat_map(|list| list.iter()).map(|record| record.id);
+    ids.filter(|id| id.eq_ignore_ascii_case(wanted)).min_by_key(|id| *id != wanted)
 }
 
 /// Requires `node:write` or, without ACLs and `consul.open`, a caller on loopback.
@@ -278,8 +308,9 @@ fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
     if new.address.starts_with(['[', ']']) || new.address.ends_with(['[', ']']) {
         return Err("Address: only an IPv6 address may begin or end with a bracket".to_owned());
     }
-    in_field("NodeMeta", check_meta(&new.meta, &[]))?;
-    in_field("TaggedAddresses", check_meta(&new.tagged_addresses, &[]))?;
+    in_field("NodeMeta", check_node_pairs(&new.meta))?;
+    in_field("TaggedAddresses", check_node_pairs(&new.tagged_addresses))?;
+    check_locality(&new.locality)?;
     new.instance.iter_mut().try_for_each(|instance| in_field("Service", normalize_instance(instance)))?;
     // The output of a node's maintenance would become the reason of its instances, whose readers may lack `node:read`.
     for check in new.checks.iter_mut().filter(|it| it.service_id.is_empty() && it.kind == kind::MAINTENANCE) {
@@ -302,6 +333,10 @@ fn validate_check(check: &CatalogCheck) -> Result<(), String> {
     in_field("CheckID", check_id(&check.id))?;
     if check.id == SERF_HEALTH {
         return Err(format!("only a node with an agent has {SERF_HEALTH}"));
+    }
+    // From version 1.21 on, Consul's sessions set such a check. Here it would keep its first status.
+    if check.kind == "session" {
+        return Err("Type: a check of the type session is not served".to_owned());
     }
     CheckStatus::parse(&check.status).map(drop).ok_or_else(|| "Status must be passing, warning or critical".to_owned())
 }

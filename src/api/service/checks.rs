@@ -77,7 +77,7 @@ impl<'a> CheckRow<'a> {
         self.record.status.unwrap_or(CheckStatus::Critical).as_str()
     }
 
-    /// Writes the check with the fields of Consul 1.7.3. `has_secrets` is whether its definition is written whole.
+    /// Writes the check with the fields of Consul 1.16.4. `has_secrets` is whether its definition is written whole.
     pub(super) fn push(&self, has_secrets: bool, out: &mut impl RowOutput) {
         let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
         let CheckRecord { notes, output, definition, .. } = self.record;
@@ -93,6 +93,8 @@ impl<'a> CheckRow<'a> {
             out.field("ServiceID").string(id).field("ServiceName").string(service);
             push_tags(out.field("ServiceTags"), tags);
             out.field("Type").string(self.record.kind);
+            let [interval, timeout] = self.record.times;
+            out.field("Interval").string(interval).field("Timeout").string(timeout).field("ExposedPort").number(0);
             let shown: Cow<'_, str> = match definition {
                 "" => "{}".into(),
                 _ if has_secrets => definition.into(),
@@ -115,10 +117,10 @@ impl<'a> CheckRow<'a> {
     }
 }
 
-/// Returns the JSON of a check's definition without its headers, its body, and its URL's credentials and query.
+/// Returns the JSON of a check's definition without its headers, body and command, and its URL's credentials and query.
 fn without_secrets(definition: &str) -> String {
     let mut fields: Map<String, Value> = serde_json::from_str(definition).unwrap_or_default();
-    fields.retain(|name, _| !matches!(&**name, "Header" | "Body"));
+    fields.retain(|name, _| !matches!(&**name, "Header" | "Body" | "ScriptArgs"));
     if let Some(url) = fields.get_mut("HTTP") {
         let parsed = url.as_str().and_then(|text| CheckUrl::parse(text).ok());
         *url = parsed.map(|url| url.without_secrets()).unwrap_or_default().into();

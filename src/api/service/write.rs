@@ -92,6 +92,10 @@ pub(in crate::api) fn publish<M: RpcMethod<Request = ServicePublishRequest>>(
     }
     registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     registered.iter_mut().take(PUBLISHED_INSTANCES_MAX).for_each(|one| keep_last_address(one, node, state));
+    if ctx.has_earlier_member {
+        // The health of these instances must not wait for the upgrade.
+        registered.iter_mut().flat_map(|one| &mut one.extras).for_each(|extras| extras.locality.clear());
+    }
     let old = identify_for_consul(&service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify_for_consul(token, state, ctx)) {
@@ -139,7 +143,8 @@ pub(in crate::api) fn publish<M: RpcMethod<Request = ServicePublishRequest>>(
     }
     let finish = Finish::ServicePublish(Box::new(reply));
     let command = if !checks.is_empty() || report.is_some() || details.values().any(|one| one.extras.is_some()) {
-        Command::ServicesCheck { update, details, checks, report }
+        let has_locality = details.values().any(InstanceDetails::has_locality);
+        Command::ServicesCheck { update, details, checks, report }.extended_if(has_locality)
     } else if details.is_empty() {
         Command::ServicesUpdate(update)
     } else {

@@ -82,6 +82,10 @@ pub(crate) struct CheckDefinition {
     pub(crate) saved: SavedResult,
     /// The accessor of the token that has registered a check of the node. It is empty for the agent's own token.
     pub(crate) registrant: String,
+    /// The interval and the timeout as Consul shows them, which is as they were given. Both are empty for a probe of TOML.
+    pub(crate) shown_times: [String; 2],
+    /// The length at which an output is cut, if the check asks for less than the usual one; otherwise 0.
+    pub(crate) output_bytes_max: u32,
 }
 
 /// The result with which a check begins. That of a TTL check is saved whenever it is published.
@@ -98,7 +102,19 @@ pub(crate) struct SavedResult {
 impl CheckDefinition {
     pub(crate) fn new(kind: CheckKind) -> CheckDefinition {
         let (id, name, notes, failures_before_warning, remove_after, saved, registrant) = Default::default();
-        CheckDefinition { id, name, notes, kind, failures_before_warning, remove_after, saved, registrant }
+        let (shown_times, output_bytes_max) = Default::default();
+        CheckDefinition {
+            id,
+            name,
+            notes,
+            kind,
+            failures_before_warning,
+            remove_after,
+            saved,
+            registrant,
+            shown_times,
+            output_bytes_max,
+        }
     }
 
     pub(crate) fn probe(&self) -> Option<&Check> {
@@ -214,7 +230,7 @@ impl Definition {
 
     /// Returns the number in an ID that this instance gives its unnamed checks, which is 0 for an only check. The
     /// instances `a` and `a:1` can generate the same ID.
-    pub(crate) fn default_check_number(&self, check_id: &str) -> Option<u8> {
+    pub(crate) fn default_check_number(&self, check_id: &str) -> Option<u16> {
         match check_id.strip_prefix("service:")?.strip_prefix(self.registered_id()?)? {
             "" => Some(0),
             rest => rest.strip_prefix(':')?.parse().ok().filter(|number| *number > 0),

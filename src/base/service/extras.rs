@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-const TAGGED_ADDRESSES_MAX: usize = 32;
-const TAGGED_BYTES_MAX: usize = 4096;
+const TAGGED_ADDRESSES_MAX: usize = 256;
+const TAGGED_BYTES_MAX: usize = 32 * 1024;
 pub(super) const HOST_BYTES_MAX: usize = 255;
 
 /// The optional fields of an instance that was registered through Consul's API.
@@ -21,6 +21,15 @@ pub struct Extras {
     /// Further addresses, which may be URLs, with their ports.
     pub(crate) tagged_addresses: BTreeMap<String, (String, u16)>,
     pub(crate) enables_tag_override: bool,
+    /// The region and the zone, or nothing. They are only shown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) locality: Vec<String>,
+}
+
+/// Checks the region and the zone of an instance or of a node.
+pub(crate) fn check_locality(locality: &[String]) -> Result<(), String> {
+    let fits = locality.len() <= 2 && locality.iter().all(|name| name.len() <= HOST_BYTES_MAX);
+    if fits { Ok(()) } else { Err(format!("Locality: a Region or a Zone has at most {HOST_BYTES_MAX} bytes")) }
 }
 
 impl Extras {
@@ -41,7 +50,8 @@ impl Extras {
     /// Estimates the memory that the fields take, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         const PAIR_BYTES: usize = 64;
-        size_of::<Extras>() + self.host.len() + self.tagged_bytes() + PAIR_BYTES * self.tagged_addresses.len()
+        let texts: usize = self.locality.iter().chain([&self.host]).map(String::len).sum();
+        size_of::<Extras>() + texts + self.tagged_bytes() + PAIR_BYTES * self.tagged_addresses.len()
     }
 
     /// Checks the fields against their limits.
@@ -50,6 +60,7 @@ impl Extras {
             let limit = format!("{TAGGED_ADDRESSES_MAX} with {TAGGED_BYTES_MAX} bytes in all");
             return Err(format!("TaggedAddresses: an instance has at most {limit}"));
         }
+        check_locality(&self.locality)?;
         let fits = self.host.len() <= HOST_BYTES_MAX;
         if fits { Ok(()) } else { Err(format!("Address: a host name has at most {HOST_BYTES_MAX} bytes")) }
     }

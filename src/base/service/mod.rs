@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) use self::definition::{
     CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source, in_alias_circles,
 };
-pub(crate) use self::extras::Extras;
+pub(crate) use self::extras::{Extras, check_locality};
 pub(crate) use self::ids::{names_node, service_of_long_id};
 pub(crate) use self::usage::Usage;
 use super::host::Host;
@@ -27,10 +27,11 @@ pub(crate) const PUBLISHED_INSTANCES_MAX: usize = 256;
 pub(crate) const PUBLISHED_CHECKS_MAX: usize = 6 * PUBLISHED_INSTANCES_MAX;
 /// Maximum length of the reason why a check fails, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
-/// Maximum length of a check's output, in bytes.
+/// Maximum length of a check's output at the servers, in bytes.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 512;
-/// Maximum number of checks of an instance or of the node itself, and of all checks in a node's configuration.
-pub(crate) const CHECKS_PER_OWNER_MAX: usize = 16;
+/// Maximum number of checks that the servers list for an instance or for the node itself. A log command has this limit.
+pub(crate) const CHECKS_PER_OWNER_MAX: usize = 512;
+/// Maximum number of all checks in a node's configuration.
 pub(crate) const CONFIGURED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
 /// Longest interval and longest timeout of a check: ten years.
 pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_secs(3650 * 86_400);
@@ -44,7 +45,9 @@ const UNCHECKED: &str = "_unchecked:";
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum length of the ID of an instance, and of the ID and the name of a check, in bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;
+/// Maximum number of pairs in the metadata of an instance, and in each map of a node without an agent.
 const META_PAIRS_MAX: usize = 64;
+const NODE_PAIRS_MAX: usize = 256;
 const TAGS_MAX: usize = 64;
 pub(crate) const TAG_BYTES_MAX: usize = 1024;
 /// Maximum size of all tags of an instance, which keeps a publication within one log entry.
@@ -52,8 +55,8 @@ const ALL_TAGS_BYTES_MAX: usize = 4096;
 /// Maximum size of the tags, the metadata and the tagged addresses of the registered instances of a publication, for the same
 /// reason. One of them may exceed its share.
 pub(crate) const REGISTERED_BYTES_MAX: usize = PUBLISHED_INSTANCES_MAX * ALL_TAGS_BYTES_MAX;
-const REGISTERED_TAGS_MAX: usize = 256;
-const REGISTERED_TAGS_BYTES_MAX: usize = 16 * 1024;
+const REGISTERED_TAGS_MAX: usize = 2048;
+const REGISTERED_TAGS_BYTES_MAX: usize = 128 * 1024;
 
 /// A service that runs on this machine and has at most one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,6 +303,26 @@ fn meta_bytes(meta: &BTreeMap<String, String>, tags: &[String]) -> usize {
     meta.keys().chain(meta.values()).chain(tags).map(String::len).sum()
 }
 
+/// Whether a leader of version 0.1.4 would refuse an instance for its size, and remove the stored one.
+pub(crate) fn is_large(meta: &BTreeMap<String, String>, tags: &[String], extras: &Extras) -> bool {
+    tags.len() > 256
+        || meta_bytes(meta, tags) > 16 * 1024
+        || extras.tagged_addresses.len() > 32
+        || extras.tagged_bytes() > 4096
+}
+
+/// Checks the metadata or the tagged addresses of a node without an agent.
+pub(crate) fn check_node_pairs(pairs: &BTreeMap<String, String>) -> Result<(), String> {
+    if pairs.len() > NODE_PAIRS_MAX || meta_bytes(pairs, &[]) > REGISTERED_TAGS_BYTES_MAX {
+        return Err(format!("a node has at most {NODE_PAIRS_MAX} pairs with {REGISTERED_TAGS_BYTES_MAX} bytes in all"));
+    }
+    check_keys(pairs)
+}
+
+fn check_keys(pairs: &BTreeMap<String, String>) -> Result<(), String> {
+    if pairs.contains_key("") { Err("a key must not be empty".to_owned()) } else { Ok(()) }
+}
+
 /// Checks the metadata of an instance, which shares its space with the tags.
 pub(crate) fn check_meta(meta: &BTreeMap<String, String>, tags: &[String]) -> Result<(), String> {
     if meta.len() > META_PAIRS_MAX || meta_bytes(meta, tags) > REGISTERED_TAGS_BYTES_MAX {
@@ -307,5 +330,5 @@ pub(crate) fn check_meta(meta: &BTreeMap<String, String>, tags: &[String]) -> Re
             "an instance has at most {META_PAIRS_MAX} pairs, and {REGISTERED_TAGS_BYTES_MAX} bytes with its tags"
         ));
     }
-    if meta.contains_key("") { Err("a key must not be empty".to_owned()) } else { Ok(()) }
+    check_keys(meta)
 }

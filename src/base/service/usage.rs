@@ -2,7 +2,7 @@
 
 use std::iter::Sum;
 
-use super::{Definition, PUBLISHED_INSTANCES_MAX, REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
+use super::{Definition, PUBLISHED_INSTANCES_MAX, Probe, REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 
 /// Maximum number of items in a publication. The servers refuse a request with many more.
 const ITEMS_MAX: usize = 8192;
@@ -25,14 +25,18 @@ impl Usage {
     /// The limits of Consul's files, which leave room for programs.
     pub(crate) const OF_FILES_MAX: Usage = Usage { items: Usage::MAX.items / 2, bytes: Usage::MAX.bytes / 2 };
 
-    /// Returns the size of an instance, with the notes of its checks. One from TOML has other limits and counts as empty.
+    /// Returns the size of an instance, with the notes and bodies of its checks. One from TOML counts as empty.
     pub(crate) fn of(one: &Definition) -> Usage {
         let Some(details) = one.details() else { return Usage::default() };
         let texts = one.tags.iter().chain(details.meta.keys()).chain(details.meta.values());
         let notes = one.checks.iter().map(|check| &check.notes);
+        let bodies = one.checks.iter().filter_map(|check| match &check.probe()?.probe {
+            Probe::Http(_, options) => Some(&options.body),
+            _ => None,
+        });
         Usage {
-            items: texts.clone().count() + 4 * details.extras.tagged_addresses.len(),
-            bytes: texts.chain(notes).map(String::len).sum::<usize>() + details.extras.tagged_bytes(),
+            items: texts.clone().count() + 4 * details.extras.tagged_addresses.len() + details.extras.locality.len(),
+            bytes: texts.chain(notes).chain(bodies).map(String::len).sum::<usize>() + details.extras.tagged_bytes(),
         }
     }
 
@@ -40,7 +44,7 @@ impl Usage {
     pub(crate) fn against(self, most: Usage) -> [(usize, usize, &'static str); 2] {
         [
             (self.items, most.items, "tags, and keys and values of Meta"),
-            (self.bytes, most.bytes, "bytes of tags, Meta, TaggedAddresses and Notes"),
+            (self.bytes, most.bytes, "bytes of tags, Meta, TaggedAddresses, Notes and Body"),
         ]
     }
 }

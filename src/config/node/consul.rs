@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX, Usage,
-    claim_id,
+    CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX, Usage, claim_id,
 };
 
 /// One thing that a file defines.
@@ -230,7 +229,7 @@ impl ConsulFiles {
         }
     }
 
-    fn add_check(&mut self, owner: &str, mut check: CheckDefinition) -> Fate {
+    fn add_check(&mut self, owner: &str, check: CheckDefinition) -> Fate {
         let checks = match self.services.iter_mut().find(|one| one.registered_id() == Some(owner)) {
             Some(service) => &mut service.checks,
             None if owner.is_empty() => &mut self.checks,
@@ -241,10 +240,6 @@ impl ConsulFiles {
                 return Fate::Fault(format!("none of these files defines its service {owner:?}"));
             }
         };
-        if checks.len() == CHECKS_PER_OWNER_MAX {
-            checks.pop();
-            check = check.unserved(&format!("a service or a node has at most {CHECKS_PER_OWNER_MAX} checks"));
-        }
         let fate = match &check.kind {
             CheckKind::Unserved(why) => Fate::Fault(format!("{why}; the check is always critical")),
             _ if check.command().is_some() => Fate::Command,

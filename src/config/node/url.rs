@@ -8,7 +8,7 @@ use crate::config::check::check_text;
 use crate::config::keys::Kind;
 
 /// Maximum length of a URL, in bytes.
-const URL_BYTES_MAX: usize = 2048;
+const URL_BYTES_MAX: usize = 8192;
 
 /// The parts of a check's URL. It has no `Debug`, because the credentials and the query may be secret.
 pub(crate) struct CheckUrl {
@@ -34,7 +34,7 @@ impl CheckUrl {
         let parts = UrlParts::of(text).filter(UrlParts::is_http);
         let parts = parts.ok_or("must be a URL that begins with http:// or https://")?;
         if text.len() > URL_BYTES_MAX {
-            return Err("the URL is longer than 2048 bytes");
+            return Err("the URL is longer than 8192 bytes");
         }
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("the URL must be ASCII without spaces: percent-encode other characters");

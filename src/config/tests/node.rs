@@ -72,7 +72,7 @@ fn errors_name_the_line_and_the_key() {
             web("check = [\n{ tcp = 'a:1' },\n{ tcp = 'a:1', name = '' }]"),
             "10: node.service.check.name: must have 1 to",
         ),
-        (web(&"[[node.service.check]]\ntcp = 'a:1'\n".repeat(17)), "8: node.service.check: must have at most 16"),
+        (web(&"[[node.service.check]]\ntcp = 'a:1'\n".repeat(513)), "8: node.service.check: must have at most 512"),
         (WEB.replace("80", "65536"), "7: node.service.port: must be from 1 to 65535"),
         (WEB.replace("web", "a.b"), "6: node.service.name: a name has 1 to 63"),
         (WEB.replace("[[node.service]]", "[node.service]"), "5: node.service: must be an array of tables"),

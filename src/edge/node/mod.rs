@@ -32,7 +32,7 @@ use rustix::process::geteuid;
 
 use crate::agent::io::SaveError;
 use crate::api::service::agent_call::TokenOrders;
-use crate::base::service::Probe;
+use crate::base::service::{Probe, Source};
 use crate::config::Config;
 use crate::server::io::{KnownServers, NodeInput, NodeOutput, NodeSetup, Token};
 
@@ -62,6 +62,8 @@ pub(in crate::edge) struct NodeFiles {
     intro_token: Option<Token>,
     /// The default token and the one for DNS, once [`NodeFiles::settle_tokens`] has run.
     lent_tokens: [Token; 2],
+    /// Likewise the token for those services of Consul's files that have none of their own.
+    file_token: Token,
     maintenance: maintenance::Stored,
     /// The TLS configurations of `https` checks.
     pub(in crate::edge) check_tls: Arc<CheckTls>,
@@ -80,6 +82,7 @@ impl NodeFiles {
         Ok(NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             lent_tokens: Default::default(),
+            file_token: Token::default(),
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
@@ -96,6 +99,7 @@ impl NodeFiles {
         orders: &TokenOrders,
     ) -> Result<[Token; 2], String> {
         self.lent_tokens = default_token::in_force(config, configured, orders)?;
+        self.file_token = default_token::for_files(&config.node.state_dir)?;
         if config.like_consul.is_consul_agent && config.node.token_file.is_none() {
             let all = [&config.given.node, &self.lent_tokens[0], &config.given.agent];
             self.service_token = all.into_iter().find(|token| !token.0.is_empty()).cloned();
@@ -126,7 +130,14 @@ impl NodeFiles {
             maintenance,
             ..
         } = self.clone();
-        let (instances, checks) = config.node.to_run();
+        let (mut instances, checks) = config.node.to_run();
+        for instance in &mut instances {
+            if let Source::ConsulFile(details) = &mut instance.source
+                && details.token.0.is_empty()
+            {
+                details.token.clone_from(&self.file_token);
+            }
+        }
         let mut all = instances.iter().flat_map(|one| &one.checks).chain(&checks);
         let runs_commands_as_root =
             config.node.command_user.is_none() && geteuid().is_root() && all.any(|check| check.command().is_some());

@@ -58,8 +58,9 @@ impl LargeRequest {
     fn plan(&self, request: &HttpRequest, info: &HttpInfo) -> Result<ParsedRequest, HttpReply> {
         let call = match paths::plan(request, info) {
             Plan::Reply(reply) => return Err(reply),
-            Plan::Call { method, body, marks, view, .. } => {
-                patch_request(body, request, &marks).map(|body| self.read(method, &body, 0, Some(view)))
+            Plan::Call { method, body, marks, view, for_agent } => {
+                let parsed = patch_request(body, request, &marks).map(|body| self.read(method, &body, 0, Some(view)));
+                parsed.map(|parsed| ParsedRequest { for_agent, ..parsed })
             }
             // No such route reads a body.
             Plan::Stream { .. } | Plan::Upload { .. } | Plan::Metrics { .. } => None,
@@ -80,6 +81,7 @@ impl LargeRequest {
             content_hash: is_stamped.then(|| replay::content_hash(body)),
             refusal: exceeded_limit(body),
             view,
+            for_agent: None,
         }
     }
 }

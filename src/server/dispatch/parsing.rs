@@ -60,13 +60,15 @@ impl Server {
     }
 
     /// Continues a call whose request has been parsed, unless its caller is gone.
-    pub(super) fn on_parsed(&mut self, now: Instant, id: CallId, parsed: ParsedRequest) {
+    pub(super) fn on_parsed(&mut self, now: Instant, id: CallId, mut parsed: ParsedRequest) {
         if self.calls.active(id).is_none() {
             return;
         }
-        match parsing::adopt(context!(self, now), id, parsed) {
-            Ok(()) => self.admit_call(now, id),
-            Err(text) => self.calls.fail(id, text),
+        let for_agent = parsed.for_agent.take();
+        match (parsing::adopt(context!(self, now), id, parsed), for_agent) {
+            (Ok(()), Some(request)) => self.call_agent(now, id, *request),
+            (Ok(()), None) => self.admit_call(now, id),
+            (Err(text), _) => self.calls.fail(id, text),
         }
     }
 

@@ -23,7 +23,8 @@ use super::ClusterFile;
 const PARTIAL_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Replies that a connection's peer has not read.
 const UNSENT_BYTES_MAX: usize = 4 * 1024 * 1024;
-const HTTP_HEAD_BYTES_MAX: usize = 16 * 1024;
+/// A TTL check may get a stack trace in its query.
+const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
 const HTTP_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@ use crate::api::Method;
 use crate::api::audit::Extract;
 use crate::api::http::{HttpInfo, RenderOptions};
 use crate::api::outcome::{Finish, Resolved};
+use crate::api::service::agent_call::AgentRequest;
 use crate::server::tables::parked::Query;
 use crate::state::session::results::StoredResult;
 use crate::wire::body::query::RouteFields;
@@ -46,6 +47,8 @@ pub struct ParsedRequest {
     pub(in crate::server) refusal: Option<String>,
     /// The rendering of the reply to an HTTP request.
     pub(in crate::server) view: Option<RenderOptions>,
+    /// The call, if the node agent handles it.
+    pub(in crate::server) for_agent: Option<Box<AgentRequest>>,
 }
 
 impl fmt::Debug for LargeRequest {

@@ -120,6 +120,7 @@ fn a_body_has_the_limit_of_its_row_whether_or_not_it_is_announced() {
         assert_eq!(route.size == Size::Upload, matches!(plan(&request, &info), Plan::Upload { .. }), "{route:?}");
         let limit = match route.size {
             Size::Small => 16 * 1024,
+            Size::Registration => 512 * 1024,
             Size::Value | Size::Values => info.agent.max_value_bytes,
             size => {
                 let is_limited = matches!(size, Size::Rules | Size::Variable);

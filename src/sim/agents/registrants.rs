@@ -238,7 +238,8 @@ impl LocalCall {
     /// Passes the response to the program, once the agent on this host has closed the connection.
     pub(in crate::sim) fn end(self, cx: &mut SimContext, host: usize) {
         let response = String::from_utf8_lossy(&self.response);
-        if !response.starts_with("HTTP/1.1 200 ") {
+        let is_gone = matches!(self.request, Request::Deregister) && response.starts_with("HTTP/1.1 404 ");
+        if !response.starts_with("HTTP/1.1 200 ") && !is_gone {
             let (status, text) = (response.lines().next(), response.lines().last());
             return cx.note(&format!("server {host}: registrant {}: {status:?} {text:?}", self.registrant));
         }

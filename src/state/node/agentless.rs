@@ -20,6 +20,8 @@ use super::{Node, NodeStatus};
 const ADDRESS: &str = "unique.network.ip-address";
 /// The attribute with the ID that a later registration has given the node. Its first ID stays the key of its rows.
 const GIVEN_ID: &str = "consul.node_id";
+/// The attributes with the region and the zone.
+const LOCALITY: [&str; 2] = ["consul.locality.region", "consul.locality.zone"];
 
 wire_structs! {
     /// A node without an agent, in the form in which an agent would send it.
@@ -40,6 +42,7 @@ pub(in crate::state) fn encode(id: &str, shown_id: &str, new: &CatalogRegistrati
     let address = &new.address;
     let attributes = [(AGENTLESS, "true"), (ADDRESS, address)].into_iter();
     let attributes = attributes.chain((shown_id != id).then_some((GIVEN_ID, shown_id)));
+    let attributes = attributes.chain(LOCALITY.into_iter().zip(new.locality.iter().map(String::as_str)));
     let description = Description {
         id: id.to_owned(),
         name: new.node.clone(),
@@ -63,6 +66,12 @@ impl Node {
     pub(crate) fn consul_id(&self) -> &str {
         let mut attributes = self.is_agentless().then(|| self.pairs("Attributes")).into_iter().flatten();
         attributes.find(|(name, _)| *name == GIVEN_ID).map_or(&self.id, |(_, id)| id)
+    }
+
+    /// Returns the region and the zone of a node without an agent, if it was given any.
+    pub(crate) fn locality(&self) -> Option<[&str; 2]> {
+        let find = |wanted: &str| Some(self.pairs("Attributes").find(|(name, _)| *name == wanted)?.1);
+        if self.is_agentless() { Some([find(LOCALITY[0])?, find(LOCALITY[1])?]) } else { None }
     }
 
     /// Returns the IP address or the host name of a node without an agent.

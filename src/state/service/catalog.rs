@@ -21,13 +21,26 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, S
 use super::instance::SIZE_STEP_BYTES;
 use super::{Instance, instance_key, service_key};
 
-/// Maximum number of instances that `CatalogRegister` and `CatalogRegisterDefined` allow a node, and that `CatalogBatch`
-/// does. Other numbers need new commands.
-pub(crate) const FIRST_INSTANCES_MAX: usize = 256;
-pub(crate) const BATCH_INSTANCES_MAX: usize = 4096;
 /// Number of bytes of the digest in an instance's ID.
 const ID_DIGEST_BYTES: usize = 12;
 const OUTDATED: &str = "the node has got other services since the permissions were checked; try again";
+
+/// The most instances that a command allows a node, and the most checks that it allows an instance or a node. Other
+/// numbers need new commands.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub(crate) instances: usize,
+    checks: usize,
+}
+
+impl Limits {
+    /// Those of `CatalogRegister` and `CatalogRegisterDefined`, of `CatalogBatch`, and of `Extended`.
+    pub(crate) const FIRST: Limits = Limits { instances: 256, checks: 16 };
+    pub(crate) const BATCH: Limits = Limits { instances: 4096, checks: 16 };
+    pub(crate) const EXTENDED: Limits = Limits { instances: 4096, checks: 512 };
+}
+
+const _: () = assert!(Limits::EXTENDED.checks <= CHECKS_PER_OWNER_MAX, "a list holds all checks of its owner");
 
 /// An instance as it is to be stored.
 struct Draft {
@@ -152,41 +165,48 @@ impl<'a> Contents<'a> {
     }
 
     /// Adds checks one after the other, and takes their IDs from any other owners. `definitions` are those of the first.
-    fn put_checks(&mut self, checks: &[CatalogCheck], definitions: &[String]) -> Result<(), String> {
+    /// An owner may have `most` checks, which are kept in the order of their IDs.
+    fn put_checks(&mut self, checks: &[CatalogCheck], definitions: &[String], most: usize) -> Result<(), String> {
+        if checks.is_empty() {
+            return Ok(());
+        }
         checks.iter().for_each(|check| self.copy_instance(&check.service_id));
         self.copy_owners(checks.iter().map(|check| check.id.as_str()));
-        let mut owners: BTreeMap<&str, String> = checks.iter().map(|it| (it.id.as_str(), String::new())).collect();
-        for (given_id, draft) in self.instances.iter().filter(|_| !checks.is_empty()) {
-            for record in draft.checks.iter() {
-                if let Some(owner) = owners.get_mut(record.id) {
-                    owner.clone_from(given_id);
-                }
+        let of_instances = self.instances.iter().map(|(given_id, draft)| (given_id.clone(), draft.checks.clone()));
+        let stored: BTreeMap<_, _> = of_instances.chain([(String::new(), self.checks.clone())]).collect();
+        let mut owners: BTreeMap<&str, &str> = stored
+            .iter()
+            .flat_map(|(owner, list)| list.iter().map(move |record| (record.id, owner.as_str())))
+            .collect();
+        let records_of = |owner: &str| {
+            let records = stored.get(owner).into_iter().flat_map(CheckList::iter);
+            BTreeMap::from_iter(records.map(|record| (record.id, record)))
+        };
+        let mut changed: BTreeMap<&str, BTreeMap<&str, CheckRecord<'_>>> = BTreeMap::new();
+        for (nth, new) in checks.iter().enumerate() {
+            let CatalogCheck { id, name, service_id, kind, output, notes, .. } = new;
+            if let Some(former) = owners.insert(id, service_id) {
+                changed.entry(former).or_insert_with(|| records_of(former)).remove(id.as_str());
+            }
+            if !stored.contains_key(service_id) {
+                return Err(format!("Missing service registration: the node has no instance {service_id:?}"));
+            }
+            let status = Some(CheckStatus::parse(&new.status).unwrap_or(CheckStatus::Critical));
+            let (definition, times) =
+                (definitions.get(nth).map_or("", String::as_str), [&*new.interval, &*new.timeout]);
+            let records = changed.entry(service_id).or_insert_with(|| records_of(service_id));
+            records.insert(
+                id,
+                CheckRecord { id, name, kind, status, output, notes, definition, times, ..CheckRecord::default() },
+            );
+            if records.len() > most {
+                return Err(format!("an instance or a node has at most {most} checks"));
             }
         }
-        for (nth, check) in checks.iter().enumerate() {
-            let former = owners.insert(&check.id, check.service_id.clone()).unwrap_or_default();
-            remove_from(self.instances.get_mut(&former).map_or(&mut self.checks, |it| &mut it.checks), &check.id);
-            self.put_check(check, definitions.get(nth).map_or("", String::as_str))?;
+        for (owner, records) in changed {
+            *self.instances.get_mut(owner).map_or(&mut self.checks, |it| &mut it.checks) =
+                CheckList::of(records.into_values());
         }
-        Ok(())
-    }
-
-    /// Adds a check whose ID is free. Checks are kept in the order of their IDs.
-    fn put_check(&mut self, new: &CatalogCheck, definition: &str) -> Result<(), String> {
-        let list = match self.instances.get_mut(&new.service_id) {
-            Some(owner) => &mut owner.checks,
-            None if new.service_id.is_empty() => &mut self.checks,
-            None => return Err(format!("Missing service registration: the node has no instance {:?}", new.service_id)),
-        };
-        let CatalogCheck { id, name, kind, output, notes, .. } = new;
-        let status = Some(CheckStatus::parse(&new.status).unwrap_or(CheckStatus::Critical));
-        let record = CheckRecord { id, name, kind, status, output, notes, definition, ..CheckRecord::default() };
-        let mut records: Vec<_> = list.iter().chain([record]).collect();
-        if records.len() > CHECKS_PER_OWNER_MAX {
-            return Err(format!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"));
-        }
-        records.sort_by_key(|record| record.id);
-        *list = CheckList::of(records);
         Ok(())
     }
 
@@ -247,7 +267,7 @@ pub(crate) enum ChangeInPlace {
 
 impl State {
     /// Returns the changes that a registration makes. `definitions` are those of its first checks, and a new
-    /// instance is in `namespace`. The node may have `most` instances, and keeps its ID unless it `takes_id`.
+    /// instance is in `namespace`. The node keeps its ID unless it `takes_id`.
     ///
     /// # Errors
     /// The registration does not fit the node, or exceeds a limit.
@@ -256,7 +276,7 @@ impl State {
         new: &CatalogRegistration,
         definitions: &[String],
         namespace: &str,
-        (most, takes_id): (usize, bool),
+        (limits, takes_id): (Limits, bool),
     ) -> Result<Plan, String> {
         let stored = self.agentless_node(&new.node).map(Arc::as_ref);
         if stored.is_none() && self.node(&new.node_id).is_some() {
@@ -285,9 +305,9 @@ impl State {
             }
             let id = instance_id(&node_id, &instance.details.id, &instance.name, !instance.address.is_empty());
             let name = InstanceName { namespace: namespace.into(), service: instance.name.as_str().into(), id };
-            contents.put_instance(instance, name, address, most)?;
+            contents.put_instance(instance, name, address, limits.instances)?;
         }
-        contents.put_checks(&new.checks, definitions)?;
+        contents.put_checks(&new.checks, definitions, limits.checks)?;
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }))
     }
 
@@ -346,24 +366,24 @@ impl State {
         namespace: &str,
         permitted: Option<&[String]>,
     ) -> Applied {
-        match self.plan_registration(new, definitions, namespace, (FIRST_INSTANCES_MAX, false)) {
+        match self.plan_registration(new, definitions, namespace, (Limits::FIRST, false)) {
             Ok(plan) => self.carry_out(at, plan, permitted),
             Err(why) => refused(with_status(400, why)),
         }
     }
 
-    /// Applies `CatalogBatch`.
+    /// Applies `CatalogBatch`, also within `Extended`.
     pub(in crate::state) fn apply_catalog_batch(
         &mut self,
         at: EntryPosition,
-        steps: &[CatalogStep],
+        (steps, limits): (&[CatalogStep], Limits),
         namespace: &str,
         permitted: Option<&[String]>,
     ) -> Applied {
         let (mut next, mut all) = (self.clone(), Applied::default());
         for CatalogStep { registration, definitions, takes_id, removal } in steps {
             let plan = match registration {
-                Some(new) => next.plan_registration(new, definitions, namespace, (BATCH_INSTANCES_MAX, *takes_id)),
+                Some(new) => next.plan_registration(new, definitions, namespace, (limits, *takes_id)),
                 None => Ok(next.plan_removal(removal)),
             };
             let applied =

@@ -98,6 +98,12 @@ wire_structs! {
         output: String = "Output",
         /// The last renewal of a TTL that is known, in milliseconds since the Unix epoch; 0 for none.
         renewed_at: i64 = "RenewedAt",
+        /// The interval and the timeout as Consul shows them.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        shown_interval: String = "ShownInterval",
+        #[serde(skip_serializing_if = "String::is_empty")]
+        shown_timeout: String = "ShownTimeout",
+        output_bytes_max: u32 = "OutputMaxSize",
     }
 
     /// Arguments of Holdfast.AgentService.
@@ -141,6 +147,8 @@ wire_structs! {
         obstacle: Option<String> = "Obstacle",
         /// The error for a deregistration of the request's `id`, if that is the long ID of another node's instance.
         misdirected: Option<String> = "Misdirected",
+        /// Whether every server would take a large instance.
+        takes_large: bool = "TakesLarge",
     }
 
     /// The rights of a publication's token. The agent stores them for the times when no server answers.

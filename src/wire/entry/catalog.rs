@@ -40,6 +40,12 @@ wire_structs! {
         output: String = "Output",
         /// The caller's words about the check.
         notes: String = "Notes",
+        + {
+            /// The interval and the timeout, which are only shown. Only `Extended` may carry these.
+            interval: String = "Interval",
+            /// See `interval`.
+            timeout: String = "Timeout",
+        }
     }
 
     /// One change of a batch: a registration, or else a removal.
@@ -74,6 +80,10 @@ wire_structs! {
         instance: Option<CatalogInstance> = "Service",
         /// The checks to add or replace.
         checks: Vec<CatalogCheck> = "Checks",
+        + {
+            /// The region and the zone of the node, or nothing. Only `Extended` may carry this.
+            locality: Vec<String> = "Locality",
+        }
     }
 
     /// Removes an instance with its checks, or else a check, or else the whole node.
@@ -84,5 +94,15 @@ wire_structs! {
         service_id: String = "ServiceID",
         /// ID of the check.
         check_id: String = "CheckID",
+    }
+}
+
+impl CatalogRegistration {
+    /// Whether the registration has a field that only `Extended` may carry.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_extended(&self) -> bool {
+        !self.locality.is_empty()
+            || self.instance.as_ref().is_some_and(|instance| instance.details.has_locality())
+            || self.checks.iter().any(|check| !check.interval.is_empty() || !check.timeout.is_empty())
     }
 }

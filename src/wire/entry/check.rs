@@ -1,6 +1,7 @@
 //! The results of checks, as agents publish them and as the log and the state keep them.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub(crate) mod kind {
     pub(crate) const MAINTENANCE: &str = "maintenance";
 }
 
-/// Number of values in an encoded record, apart from its notes and its definition.
+/// Number of values in an encoded record, apart from its notes, its definition and its times.
 /// A reader skips those that a later version has appended.
 const RECORD_VALUES: usize = 7;
 /// The code of a status that is [presumed](CheckRecord::is_presumed). A reader that lacks a code takes it as critical.
@@ -32,8 +33,9 @@ const PRESUMED_CODE: u64 = 3;
 const OMITTED_NUMBER: u64 = 0xffff;
 /// Size of that list, which is less than that of any check of an agent.
 const OMITTED_BYTES: usize = 10;
-/// Maximum length of a kind, and of a target.
+/// Maximum length of a kind, of a time and of a target.
 const KIND_BYTES_MAX: usize = 16;
+const TIME_BYTES_MAX: usize = 32;
 const TARGET_BYTES_MAX: usize = 128;
 
 /// One check of an instance or of a node, with its result.
@@ -57,6 +59,8 @@ pub(crate) struct CheckRecord<'a> {
     pub(crate) notes: &'a str,
     /// A JSON object that describes a check which no agent runs; empty for none.
     pub(crate) definition: &'a str,
+    /// The interval and the timeout as Consul shows them.
+    pub(crate) times: [&'a str; 2],
 }
 
 impl<'a> CheckRecord<'a> {
@@ -91,7 +95,8 @@ impl<'a> CheckRecord<'a> {
     }
 
     fn encode(&self, e: &mut Encoder) {
-        let later = if self.definition.is_empty() { usize::from(!self.notes.is_empty()) } else { 2 };
+        let optional = [self.notes, self.definition, self.times[0], self.times[1]];
+        let later = optional.iter().rposition(|text| !text.is_empty()).map_or(0, |last| last + 1);
         e.array(RECORD_VALUES + later);
         e.str(&printable(self.id, ID_BYTES_MAX));
         e.str(&printable(self.name, ID_BYTES_MAX));
@@ -106,6 +111,7 @@ impl<'a> CheckRecord<'a> {
         if later > 1 {
             e.str(self.definition);
         }
+        self.times.iter().take(later.saturating_sub(2)).for_each(|time| e.str(&printable(time, TIME_BYTES_MAX)));
     }
 
     fn decode(d: &mut Decoder<'a>) -> Result<CheckRecord<'a>> {
@@ -116,10 +122,13 @@ impl<'a> CheckRecord<'a> {
         let code = Option::<u64>::decode(d)?;
         let status = code.map(|code| known(code).unwrap_or(CheckStatus::Critical));
         let output = d.str()?;
-        let notes = if later > 0 { d.str()? } else { "" };
-        let (definition, is_presumed) = (if later > 1 { d.str()? } else { "" }, code == Some(PRESUMED_CODE));
-        (2..later).try_for_each(|_| d.skip())?;
-        Ok(CheckRecord { id, name, number, kind, target, status, is_presumed, output, notes, definition })
+        let mut optional = [""; 4];
+        for text in optional.iter_mut().take(later) {
+            *text = d.str()?;
+        }
+        (optional.len()..later).try_for_each(|_| d.skip())?;
+        let ([notes, definition, times @ ..], is_presumed) = (optional, code == Some(PRESUMED_CODE));
+        Ok(CheckRecord { id, name, number, kind, target, status, is_presumed, output, notes, definition, times })
     }
 }
 
@@ -142,12 +151,16 @@ pub struct CheckList {
 }
 
 impl CheckList {
-    /// Returns the list of these records, which are cut to the limits.
+    /// Returns the list of these records, which are cut to the limits. Of too many, the worst stay, so the list has the
+    /// status of all.
     pub(crate) fn of<'a>(records: impl IntoIterator<Item = CheckRecord<'a>>) -> CheckList {
-        let mut worst = CheckStatus::Passing;
+        let (mut records, mut worst) = (Vec::from_iter(records), CheckStatus::Passing);
+        if records.len() > CHECKS_PER_OWNER_MAX {
+            records.sort_by_key(|it| Reverse((it.is_maintenance(), it.is_critical(), it.status.is_none(), it.status)));
+            records.truncate(CHECKS_PER_OWNER_MAX);
+        }
         let packed = shared(|e| {
-            // A node has configured checks and registered ones, and a maintenance does not count towards the limit.
-            for record in records.into_iter().take(2 * CHECKS_PER_OWNER_MAX + 1) {
+            for record in records {
                 worst = worst.max(record.status.unwrap_or_default());
                 record.encode(e);
             }
@@ -284,6 +297,13 @@ mod tests {
         ] {
             assert_eq!(CheckList::of(records).failure(is_of_node).as_deref(), reason);
         }
+    }
+
+    #[test]
+    fn a_list_of_too_many_checks_keeps_the_worst() {
+        let passing = [record("up", CheckStatus::Passing, ""); CHECKS_PER_OWNER_MAX];
+        let list = CheckList::of(passing.into_iter().chain([record("last", CheckStatus::Critical, "")]));
+        assert_eq!((list.iter().count(), list.failure(true).as_deref()), (passing.len(), Some("node check last")));
     }
 
     #[test]

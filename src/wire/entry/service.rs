@@ -66,6 +66,11 @@ pub struct InstanceDetails {
 }
 
 impl InstanceDetails {
+    #[cfg(feature = "server")]
+    pub(crate) fn has_locality(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| !extras.locality.is_empty())
+    }
+
     /// Returns the size of the metadata and of the optional fields in bytes.
     #[cfg(feature = "server")]
     pub(crate) fn meta_bytes(&self) -> usize {

@@ -71,6 +71,29 @@ fn assert_agents_serve(agents: &[Daemon], step: u64) {
     }
 }
 
+/// Checks that an instance with many checks and a locality follows its last check at an agent of this version. A large
+/// registration must be refused, and change nothing, until the cluster `is_upgraded`.
+fn assert_higher_limits_do_no_harm(agent: &Daemon, is_upgraded: bool) {
+    let consul = Consul::of(agent);
+    let put = |path: &str, body: String| consul.request("PUT", &format!("agent/{path}"), body);
+    let checks = vec![json!({ "TTL": "1h", "Status": "passing" }); 40];
+    let mut service = json!({ "Name": "many", "Address": "192.0.2.8", "Locality": { "Zone": "a" }, "Checks": checks });
+    assert_eq!(put("service/register", service.to_string()).status, 200);
+    for (report, found) in [("fail", Err(3)), ("pass", Ok(vec![8]))] {
+        assert_eq!(put(&format!("check/{report}/service:many:40"), String::new()).status, 200);
+        until_dig(agent, "many", found);
+    }
+    service["Tags"] = (0..300).map(|nth| format!("t{nth}")).collect();
+    until("the verdict on a large instance", || {
+        let answer = put("service/register", service.to_string());
+        require(
+            if is_upgraded { answer.status == 200 } else { answer.text().contains("this version first") },
+            answer.text(),
+        )
+    });
+    until_dig(agent, if is_upgraded { "t299.many" } else { "many" }, Ok(vec![8]));
+}
+
 /// Runs the common commands of the released `holdfast`, and of the one under test, at each server.
 fn assert_commands_work(cluster: &Cluster, step: u64) {
     for via in cluster.running() {
@@ -120,6 +143,7 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
     let load = Load::start(&cluster, Work::through(&cluster.running()));
     let agents = [start_agent(&cluster, "released", Some(&released::latest())), start_agent(&cluster, "new", None)];
     assert_all_serve(&cluster, &load, &agents, 0);
+    assert_higher_limits_do_no_harm(&agents[1], false);
 
     let first = cluster.running_but(cluster.until_leader())[0];
     restart(&mut cluster, &load, first, None);
@@ -127,11 +151,13 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
 
     make_leader(&mut cluster, &load, first);
     assert_all_serve(&cluster, &load, &agents, 2);
+    assert_higher_limits_do_no_harm(&agents[1], false);
 
     for (at, step) in cluster.running_but(first).into_iter().zip(3..) {
         restart(&mut cluster, &load, at, None);
         assert_all_serve(&cluster, &load, &agents, step);
     }
+    assert_higher_limits_do_no_harm(&agents[1], true);
     for agent in &agents {
         until_dig(agent, "s0-0", Ok(vec![7]));
         assert!(Consul::of(agent).entry("s0-0")["Session"].is_string(), "a lock from before the upgrade is held");

@@ -68,7 +68,7 @@ fn the_optional_fields_come_back_as_they_were_given_and_others_are_refused_by_na
         (json!({ "Namespace": "shop" }), "namespaces"),
         (json!({ "Weights": { "Warning": 1 } }), "Passing must be at least 1"),
         (json!({ "Checks": [{ "TTL": "1s" }, { "TTL": "soon" }] }), "check 2: TTL is an invalid duration"),
-        (json!({ "Checks": vec![json!({ "TTL": "1s" }); 17] }), "at most 16 checks"),
+        (json!({ "Ports": [{ "Name": "a", "Port": 1 }] }), "Ports: exactly one must be the default"),
         (json!({ "Check": { "CheckID": "serfHealth", "TTL": "1s" } }), "belongs to the agent"),
         (probe("Args", json!(["/bin/true"])), "commands are never accepted over HTTP"),
         (probe("UDP", json!("127.0.0.1:1")), "UDP checks"),

@@ -95,9 +95,9 @@ fn registered_instances_are_checked_and_read() {
         ("check/register", json!({ "TTL": "1s" }), 400, "Missing check name"),
         ("check/pass/service:i/1", json!({}), 400, "TTL"),
         ("check/pass/none", json!({}), 404, "Unknown"),
-        ("check/deregister/none", json!({}), 200, ""),
+        ("check/deregister/none", json!({}), 404, "Unknown check ID"),
         (&format!("service/deregister/{ssh}"), json!({}), 400, "configuration"),
-        ("service/deregister/none", json!({}), 200, ""),
+        ("service/deregister/none", json!({}), 404, "Unknown service ID"),
         ("service/deregister/i/1", json!({}), 200, ""),
     ] {
         assert!(put(&consul, path, body, status).contains(text), "{path}");

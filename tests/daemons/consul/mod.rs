@@ -9,6 +9,7 @@ mod habits;
 mod history;
 mod import;
 mod keys;
+mod limits;
 mod programs;
 mod recording;
 mod session_checks;

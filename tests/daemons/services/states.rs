@@ -129,7 +129,7 @@ fn an_agent_takes_both_ids_and_refuses_the_long_id_of_another_node() {
     put(&consul, &format!("service/deregister/{id}"), Value::Null, 200);
     await_instances(&server, "web", &["two web passing"]);
     for unknown in [&id, "web", "other"] {
-        put(&consul, &format!("service/deregister/{unknown}"), Value::Null, 200);
+        put(&consul, &format!("service/deregister/{unknown}"), Value::Null, 404);
     }
     assert!(run(&server, "service delete web web").ok().contains("PUT /v1/agent/service/deregister/web"));
 }

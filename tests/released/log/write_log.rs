@@ -31,6 +31,7 @@ use holdfast::internal::wire::entry::consul_auth::{ConsulAuthMethod, ConsulBindi
 use holdfast::internal::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
+use holdfast::internal::wire::entry::extended::Extended;
 use holdfast::internal::wire::entry::guarded::Guarded;
 use holdfast::internal::wire::entry::history::{KvVersioned, Versioned};
 use holdfast::internal::wire::entry::key::{RecoveryRecord, RootKey};
@@ -192,6 +193,7 @@ pub fn entries() -> Vec<Entry> {
     replaced_recovery_key(&mut log);
     protected_urls(&mut log);
     recorded_deletions(&mut log);
+    extended_catalog(&mut log);
     key_histories(&mut log);
     conditional_erasures(&mut log);
     log.entries
@@ -1378,6 +1380,20 @@ fn logins(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 108, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 108, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end, min_index: 0 });
+}
+
+/// A node with a locality and 17 checks, to which an older command adds no check.
+fn extended_catalog(log: &mut Log) {
+    let mut new = *catalog_registration("extended", "192.0.2.118", "passing");
+    new.locality = names(&["eu", "eu-1"]);
+    let mut check = new.checks[0].clone();
+    (check.interval, check.timeout) = ("10s".into(), "1s".into());
+    new.checks = (1..=17).map(|nth| CatalogCheck { id: format!("c{nth}"), ..check.clone() }).collect();
+    let steps = vec![CatalogStep { registration: Some(new), ..CatalogStep::default() }];
+    let batch = Command::CatalogBatch { steps, namespace: "default".into(), permitted: None };
+    log.push(Command::Extended(Extended(Box::new(batch))));
+    let registration = catalog_registration("extended", "192.0.2.118", "critical");
+    log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
 }
 
 /// A batch that is refused as a whole, one that removes a node and adds it anew, and one beyond the older commands' limit.

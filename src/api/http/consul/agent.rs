@@ -6,11 +6,12 @@ use crate::api::http::Plan;
 use crate::api::http::reply::{Refusal, json_bytes_reply, refusal, text_reply};
 use crate::api::http::router::PlanResult;
 use crate::api::service::agent_call::{AgentCall, AgentRequest, Read};
-use crate::base::service::{CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use crate::base::service::{CheckStatus, NODE_MAINTENANCE, OUTPUT_BYTES_MAX, SERVICE_MAINTENANCE};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::http::HttpReply;
 use crate::wire::methods::{self};
 
+use super::registration::{Object, Parsed};
 use super::{ConsulRendering, ConsulRequest, check, registration};
 
 const NO_AGENT: &str = "services are registered at the node agent of their machine, and this process is none; start one \
@@ -28,6 +29,15 @@ impl ConsulRequest<'_> {
         if self.info.has_node { Ok(()) } else { Err(refusal(501, NO_AGENT)) }
     }
 
+    /// Reads the body of a call to the agent, off the event loop if it is large.
+    fn read_body<T>(&self, read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
+        let question = || self.agent_request(AgentCall::AddChecks(Vec::new()), "").question();
+        registration::parse_large(
+            self.body(|| self.call(methods::AgentService, &question(), ConsulRendering::Agent))?,
+            read,
+        )
+    }
+
     pub(super) fn reload(&self) -> PlanResult {
         self.require_agent()?;
         self.call_about_agent(AgentCall::Reload)
@@ -35,7 +45,7 @@ impl ConsulRequest<'_> {
 
     pub(super) fn register_service(&self) -> PlanResult {
         self.require_agent()?;
-        let new = Box::new(registration::parse(&self.request.body, registration::service)?);
+        let new = Box::new(self.read_body(registration::service)?);
         let id = new.id.clone();
         self.change(AgentCall::Register(new, self.switch("replace-existing-checks")?), &id)
     }
@@ -46,7 +56,7 @@ impl ConsulRequest<'_> {
 
     pub(super) fn register_check(&self) -> PlanResult {
         self.require_agent()?;
-        let (id, check) = registration::parse(&self.request.body, check::lone)?;
+        let (id, check) = self.read_body(check::lone)?;
         self.change(AgentCall::AddChecks(vec![check]), &id)
     }
 
@@ -54,7 +64,8 @@ impl ConsulRequest<'_> {
     pub(super) fn maintain(&self) -> PlanResult {
         let id = if self.parts.is_empty() { self.require_agent().map(|()| "") } else { self.id_to_change("service") }?;
         self.query.non_empty("enable").ok_or_else(|| refusal(400, "Missing value for enable"))?;
-        self.change(AgentCall::Maintain(self.switch("enable")?.then(|| self.query.text("reason"))), id)
+        let reason = self.switch("enable")?.then(|| check::cut(self.query.text("reason"), OUTPUT_BYTES_MAX));
+        self.change(AgentCall::Maintain(reason), id)
     }
 
     pub(super) fn deregister_check(&self) -> PlanResult {
@@ -71,7 +82,7 @@ impl ConsulRequest<'_> {
         let id = self.id_to_change("check")?;
         let (status, output) = match status {
             Some(status) => (status, self.query.text("note")),
-            None => registration::parse(&self.request.body, check::update)?,
+            None => self.read_body(check::update)?,
         };
         self.change(AgentCall::SetCheck(status, output), id)
     }

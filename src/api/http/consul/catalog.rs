@@ -13,22 +13,48 @@ use crate::wire::entry::service::InstanceDetails;
 use crate::wire::json::go_duration_text;
 use crate::wire::methods::{self};
 
-use super::registration::{Object, Parsed, extras, parse, refuse_mesh};
+use super::registration::{Object, Parsed, extras, parse, parse_large, refuse_mesh};
 use super::{ConsulRendering, ConsulRequest};
 
 /// The fields of an instance and of a check that reads derive. Clients send back what they have read.
 const DERIVED_OF_INSTANCE: [&str; 4] = ["CreateIndex", "ModifyIndex", "ContentHash", "Datacenter"];
 const DERIVED_OF_CHECK: [&str; 4] = ["CreateIndex", "ModifyIndex", "ServiceName", "ServiceTags"];
-/// The fields of a check's definition that name its kind.
-const TARGETS: [(&str, &str); 3] = [("HTTP", kind::HTTP), ("TCP", kind::TCP), ("GRPC", kind::GRPC)];
-/// The other fields of a definition, by their types.
-const TEXTS: [&str; 3] = ["Method", "Body", "TLSServerName"];
-const FLAGS: [&str; 4] = ["DisableRedirects", "TLSSkipVerify", "TCPUseTLS", "GRPCUseTLS"];
-const TIMES: [&str; 3] = ["Interval", "Timeout", "DeregisterCriticalServiceAfter"];
+/// The fields of a check's definition that name its kind. Of several, the first counts.
+const TARGETS: [(&str, &str); 9] = [
+    ("GRPC", kind::GRPC),
+    ("HTTP", kind::HTTP),
+    ("TTL", kind::TTL),
+    ("TCP", kind::TCP),
+    ("UDP", "udp"),
+    ("AliasNode", kind::ALIAS),
+    ("AliasService", kind::ALIAS),
+    ("H2PING", "h2ping"),
+    ("OSService", "os_service"),
+];
+/// The fields of a definition, by their types.
+const TEXTS: [&str; 13] = [
+    "GRPC",
+    "HTTP",
+    "TCP",
+    "UDP",
+    "AliasNode",
+    "AliasService",
+    "H2PING",
+    "OSService",
+    "Method",
+    "Body",
+    "TLSServerName",
+    "DockerContainerID",
+    "Shell",
+];
+const FLAGS: [&str; 5] = ["DisableRedirects", "TLSSkipVerify", "TCPUseTLS", "GRPCUseTLS", "H2PingUseTLS"];
+const TIMES: [&str; 4] = ["Interval", "Timeout", "DeregisterCriticalServiceAfter", "TTL"];
 
 impl ConsulRequest<'_> {
     pub(super) fn catalog_register(&self) -> PlanResult {
-        let (registration, definitions) = parse(&self.request.body, registration)?;
+        let outline = || RegisterRequest { write: self.write(), ..RegisterRequest::default() };
+        let body = self.body(|| self.call(methods::CatalogRegister, &outline(), ConsulRendering::True))?;
+        let (registration, definitions) = parse_large(body, registration)?;
         self.require_own_datacenter(&registration.datacenter)?;
         let arguments = RegisterRequest { definitions, registration, write: self.write() };
         self.call(methods::CatalogRegister, &arguments, ConsulRendering::True)
@@ -73,6 +99,7 @@ fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<Str
         meta: object.text_pairs("NodeMeta")?,
         keeps_node: object.get("SkipNodeUpdate", "true or false")?,
         instance: instance.transpose()?,
+        locality: object.locality()?,
         checks,
         node,
     };
@@ -99,7 +126,7 @@ fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
         extras: (!extras.is_empty()).then(|| Box::new(extras)),
     };
     let (address, tags) = (object.text("Address")?, object.texts("Tags")?);
-    Ok(CatalogInstance { name, address, port: object.get("Port", "a number from 0 to 65535")?, tags, details })
+    Ok(CatalogInstance { name, address, port: object.port()?, tags, details })
 }
 
 fn check(object: &mut Object<'_>, node: &str) -> Parsed<(CatalogCheck, String)> {
@@ -120,6 +147,8 @@ fn check(object: &mut Object<'_>, node: &str) -> Parsed<(CatalogCheck, String)> 
         status: object.status()?.unwrap_or(CheckStatus::Critical).as_str().to_owned(),
         output: object.text("Output")?,
         notes: object.text("Notes")?,
+        interval: object.text("Interval")?,
+        timeout: object.text("Timeout")?,
     };
     Ok((check, definition))
 }
@@ -127,7 +156,7 @@ fn check(object: &mut Object<'_>, node: &str) -> Parsed<(CatalogCheck, String)> 
 /// Reads a check's definition. Returns its kind and its JSON. Each is empty if it has nothing to say.
 fn definition(object: &mut Object<'_>) -> Parsed<(&'static str, String)> {
     let mut fields = Map::new();
-    for name in TARGETS.map(|(name, _)| name).into_iter().chain(TEXTS) {
+    for name in TEXTS {
         fields.extend(Some(object.text(name)?).filter(|it| !it.is_empty()).map(|text| (name.to_owned(), text.into())));
     }
     for name in FLAGS {
@@ -136,16 +165,16 @@ fn definition(object: &mut Object<'_>) -> Parsed<(&'static str, String)> {
     for name in TIMES {
         let nanos =
             object.duration(name, 1..=u64::MAX)?.map_or(0, |time| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
-        fields.extend((nanos > 0).then(|| (name.to_owned(), go_duration_text(nanos).into())));
+        let shown: Value = if name == "TTL" { nanos.into() } else { go_duration_text(nanos).into() };
+        fields.extend((nanos > 0).then(|| (name.to_owned(), shown)));
     }
+    let (command, output_bytes) = (object.texts("ScriptArgs")?, object.get::<u64>("OutputMaxSize", "a whole number")?);
+    fields.extend((!command.is_empty()).then(|| ("ScriptArgs".to_owned(), command.into())));
+    fields.extend((output_bytes > 0).then(|| ("OutputMaxSize".to_owned(), output_bytes.into())));
     let headers: BTreeMap<String, Vec<String>> = object.get("Header", "an object of lists of strings")?;
     fields.extend((!headers.is_empty()).then(|| ("Header".to_owned(), headers.into_iter().collect())));
     // Nobody here runs the check, and Consul drops the fields that it does not know too.
     object.skip_rest();
-    let mut kinds = TARGETS.into_iter().filter(|(name, _)| fields.contains_key(*name)).map(|(_, kind)| kind);
-    match (kinds.next(), kinds.next()) {
-        (_, Some(_)) => Err("a Definition has only one of HTTP, TCP and GRPC".to_owned()),
-        _ if fields.is_empty() => Ok(("", String::new())),
-        (kind, None) => Ok((kind.unwrap_or_default(), Value::from(fields).to_string())),
-    }
+    let kind = TARGETS.into_iter().find(|(name, _)| fields.contains_key(*name)).map_or("", |(_, kind)| kind);
+    Ok((kind, if fields.is_empty() { String::new() } else { Value::from(fields).to_string() }))
 }

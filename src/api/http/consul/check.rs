@@ -45,7 +45,7 @@ pub(super) fn lone(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)>
     name_lone(&service_id, &mut check).map(|()| (service_id, registered_check_of(&check)))
 }
 
-/// Gives a check that stands outside of a service its default ID and name.
+/// Gives a check that stands outside of a service its default ID, name and times.
 pub(super) fn name_lone(service_id: &str, check: &mut CheckDefinition) -> Parsed<()> {
     match (&*check.id, &*check.name, service_id) {
         ("", "", "") => return Err("Missing check name".to_owned()),
@@ -57,6 +57,8 @@ pub(super) fn name_lone(service_id: &str, check: &mut CheckDefinition) -> Parsed
     if service_id.is_empty() {
         check.remove_after = None;
     }
+    // Only here does Consul show a time that is absent.
+    check.shown_times.iter_mut().filter(|time| time.is_empty()).for_each(|time| time.push_str("0s"));
     Ok(())
 }
 
@@ -70,11 +72,14 @@ pub(super) fn cut(mut text: String, bytes_max: usize) -> String {
     text
 }
 
-/// Replaces an empty or unspecified host at the start of a target with loopback, which Consul 1.7.3 then connects to.
+/// Replaces an empty or unspecified host at the start of a target with loopback, which Consul then connects to. Also
+/// takes the brackets off a host that is no IPv6 address, as Go does.
 fn dialled(target: &str) -> String {
+    let bracketed = target.strip_prefix('[').and_then(|rest| rest.split_once(']')).filter(|it| !it.0.contains(':'));
+    let target = &bracketed.map_or_else(|| target.to_owned(), |(host, rest)| [host, rest].concat());
     let local = [(":", "localhost:"), ("0.0.0.0:", "127.0.0.1:"), ("0.0.0.0/", "127.0.0.1/"), ("[::]", "[::1]")];
     let found = local.into_iter().find_map(|(any, own)| Some([own, target.strip_prefix(any)?].concat()));
-    found.unwrap_or_else(|| target.to_owned())
+    found.unwrap_or_else(|| target.clone())
 }
 
 /// Like [`dialled`], for a URL. Also encodes the spaces and the bytes beyond ASCII that follow its host.
@@ -103,6 +108,8 @@ pub(super) fn fields(object: &mut Object<'_>, command: Vec<String>) -> Parsed<Ch
         id: id.unwrap_or_default(),
         name: cut(object.text("Name")?, ID_BYTES_MAX),
         notes: cut(object.text("Notes")?, OUTPUT_BYTES_MAX),
+        shown_times: ["Interval", "Timeout"].map(|name| object.shown_duration(name)),
+        output_bytes_max: object.get("OutputMaxSize", "a whole number")?,
         kind: kind(object, command, failures_before_warning)?,
         failures_before_warning,
         remove_after: object.duration("DeregisterCriticalServiceAfter", REMOVE_AFTER)?,
@@ -114,7 +121,6 @@ pub(super) fn fields(object: &mut Object<'_>, command: Vec<String>) -> Parsed<Ch
         object.text(name)?;
     }
     object.take("H2PingUseTLS");
-    object.take("OutputMaxSize");
     object.refuse_unless_default(&["Namespace", "Partition"])?;
     object.refuse_rest().map(|()| check)
 }
@@ -227,6 +233,8 @@ mod tests {
             ("GRPC", "[::]:9080/a.B", "[::1]:9080/a.B"),
             ("HTTP", "https://:9080/a b?\u{fc}=%41", "https://localhost:9080/a%20b?%C3%BC=%41"),
             ("HTTP", "http://u:p@0.0.0.0/", "http://u:p@127.0.0.1/"),
+            ("HTTP", "http://[10.0.0.1]:9998/health", "http://10.0.0.1:9998/health"),
+            ("TCP", "[db]:9080", "db:9080"),
             ("HTTP", "http://:token@db/", "http://:token@db/"),
         ] {
             let body = json!({ field: given, "Interval": "1s", "Header": { "Connection": ["close"] } });

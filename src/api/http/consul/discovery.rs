@@ -55,9 +55,7 @@ impl ConsulRequest<'_> {
         if let Some(name) = ["peer", "sameness-group"].into_iter().find(|name| values(name).next().is_some()) {
             return Err(refusal(400, &format!("other clusters are not served: remove {name}")));
         }
-        let taken = |name: &'static str| {
-            self.query.pairs().filter(move |it| it.0 == name && !it.1.is_empty() && self.route.takes(name))
-        };
+        let taken = |name: &'static str| self.query.pairs().filter(move |it| it.0 == name && self.route.takes(name));
         let pairs = taken("node-meta").map(|(_, pair)| pair.split_once(':').unwrap_or((pair, "")));
         let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {

@@ -69,7 +69,7 @@ pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
 pub(crate) fn service_bodies(text: &str) -> Result<Vec<Json>, String> {
     let (items, mut bodies) = (hcl::read_consul_file(&text.replace("\r\n", "\n"))?, Vec::new());
     for block in blocks_named(&items, ["services", "service"])? {
-        let mut body = object_of("service", block.items);
+        let mut body = service_of(block)?;
         if let Json::Object(fields) = &mut body {
             fields.retain(|name, _| !matches!(&*normalized(name), "check" | "checks"));
         }
@@ -80,8 +80,20 @@ pub(crate) fn service_bodies(text: &str) -> Result<Vec<Json>, String> {
     Ok(bodies)
 }
 
-/// Returns the definitions of the items with the first name, and then those with the second.
-fn blocks_named<'i>(items: &'i [Item], names: [&str; 2]) -> Parsed<Vec<Block<'i>>> {
+/// Converts the fields of a service. Unlike other repeated blocks, its ports make a list.
+fn service_of(block: Block<'_>) -> Parsed<Json> {
+    let (mut body, ports) = (object_of("service", block.items), blocks_named(block.items, ["ports"])?);
+    if let Json::Object(fields) = &mut body
+        && !ports.is_empty()
+    {
+        fields.retain(|name, _| normalized(name) != "ports");
+        fields.insert("ports".to_owned(), ports.iter().map(|port| object_of("ports", port.items)).collect());
+    }
+    Ok(body)
+}
+
+/// Returns the definitions of the items with the first name, and then those with the next.
+fn blocks_named<'i, const N: usize>(items: &'i [Item], names: [&str; N]) -> Parsed<Vec<Block<'i>>> {
     let named = names.into_iter().flat_map(|name| items.iter().filter(move |item| name_of(item) == name));
     Ok(named.map(blocks_of).collect::<Parsed<Vec<_>>>()?.concat())
 }
@@ -167,24 +179,23 @@ impl File<'_> {
             return self.push(block.start, lost);
         }
         let mut lost = Vec::new();
-        let mut fields = object_of("service", block.items);
+        let mut fields = service_of(block).map_err(|why| self.error_in(block, &why))?;
         // Consul takes a wildcard in a file, where it can only mean the node's address.
         let is_wildcard = |value: &Json| matches!(value.as_str(), Some("0.0.0.0" | "::" | "[::]"));
         if let Json::Object(fields) = &mut fields {
             fields.retain(|name, value| normalized(name) != "address" || !is_wildcard(value));
         }
-        let default_port = self.default_port(block)?;
         let registration = Object::read(&fields, "a service", |object| {
             object.take("Kind");
             lost.extend(registration::refuse_mesh(object).err());
-            for name in ["Proxy", "Connect", "Check", "Checks", "Ports", "SocketPath", "Locality"] {
+            for name in ["Proxy", "Connect", "Check", "Checks", "SocketPath"] {
                 object.take(name);
             }
             let token = object.text("Token")?;
             if token.len() > TOKEN_BYTES_MAX {
                 return Err(format!("Token has at most {TOKEN_BYTES_MAX} bytes"));
             }
-            registration::service(object).map(|it| Registration { port: default_port.unwrap_or(it.port), token, ..it })
+            registration::service(object).map(|it| Registration { token, ..it })
         });
         let registration = registration.map_err(|why| self.error_in(block, &why))?;
         lost.extend(losses::of_service(&fields, &registration));
@@ -207,26 +218,6 @@ impl File<'_> {
             self.check(*block, Some((&id, default_id)))?;
         }
         Ok(())
-    }
-
-    /// Returns the one of a service's `ports` that is marked as its default, if it has any.
-    fn default_port(&self, service: Block<'_>) -> Parsed<Option<u16>> {
-        let mut ports = Vec::new();
-        for item in service.items.iter().filter(|item| name_of(item) == "ports") {
-            for block in self.blocks(item)? {
-                let port = Object::read(&object_of("ports", block.items), "a port", |it| {
-                    it.text("Name")?;
-                    Ok((it.flag("Default")?, it.get("Port", "a number from 0 to 65535")?))
-                });
-                ports.push(port.map_err(|why| self.error_in(block, &why))?);
-            }
-        }
-        let mut defaults = ports.iter().filter(|(is_default, _)| *is_default);
-        match (defaults.next(), defaults.next()) {
-            (Some((_, port)), None) => Ok(Some(*port)),
-            _ if ports.is_empty() => Ok(None),
-            _ => Err(self.error_in(service, "ports: exactly one must be the default")),
-        }
     }
 
     /// Adds what a definition loses.

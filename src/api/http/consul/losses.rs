@@ -14,9 +14,8 @@ const CHECK_TOKEN: &str =
 /// A field, whether its value is lost, and the consequence.
 type Rule = (&'static str, fn(&Value) -> bool, &'static str);
 
-const OF_SERVICE: [Rule; 4] = [
+const OF_SERVICE: [Rule; 3] = [
     ("socket_path", |_| true, "a service has no Unix socket, so lookups give the node's address without a port"),
-    ("locality", |_| true, "no lookup prefers near instances"),
     ("enable_tag_override", |_| true, "only this file sets the tags, and catalog/register cannot change them"),
     ("ports", |_| true, "only the default port is published, and no lookup finds a port by its name"),
 ];
@@ -33,7 +32,11 @@ const OF_CHECK: [Rule; 7] = [
         |value| value.as_str().and_then(go_duration) != Some(0),
         "a critical service stays registered, without traffic",
     ),
-    ("output_max_size", |value| value != OUTPUT_BYTES_MAX, "an output is always cut at 512 bytes"),
+    (
+        "output_max_size",
+        |value| value.as_u64() > Some(OUTPUT_BYTES_MAX as u64),
+        "the servers cut an output at 512 bytes",
+    ),
     ("name", |value| is_longer(value, ID_BYTES_MAX), "it is cut at 256 bytes"),
     ("notes", |value| is_longer(value, OUTPUT_BYTES_MAX), "they are cut at 512 bytes"),
     ("status", |value| value.as_str().and_then(CheckStatus::parse).is_none(), "an unknown word counts as critical"),

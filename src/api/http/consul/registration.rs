@@ -20,10 +20,13 @@ use crate::base::service::{
 };
 use crate::wire::body::registration::formats::registered_check_of;
 use crate::wire::body::registration::{RegisteredCheck, Registration};
+use crate::wire::json::go_duration_text;
 
 use super::check;
 
 pub(super) type Parsed<T> = Result<T, String>;
+
+const NUMBER: &str = "a number from 0 to 65535";
 
 /// The fields of an object that are present and have not been read, by their normalized names.
 pub(super) struct Object<'a>(BTreeMap<String, (&'a str, &'a Value)>);
@@ -41,6 +44,10 @@ pub(super) fn is_absent(value: &Value) -> bool {
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.values().all(is_absent),
     }
+}
+
+fn nanos(value: &Value) -> Option<i64> {
+    value.as_str().map_or_else(|| value.as_f64().map(|it| it as i64), go_duration)
 }
 
 impl<'a> Object<'a> {
@@ -98,13 +105,41 @@ impl<'a> Object<'a> {
 
     /// Returns a duration within its bounds in milliseconds, unless it is absent.
     pub(super) fn duration(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<Option<Duration>> {
-        let nanos = |value: &Value| value.as_str().map_or_else(|| value.as_f64().map(|it| it as i64), go_duration);
         match self.take(name).map_or(Some(0), nanos) {
             Some(0) => Ok(None),
             Some(nanos @ 1..) => Ok(Some(Duration::from_millis(
                 (nanos.unsigned_abs() / 1_000_000).clamp(*bounds.start(), *bounds.end()),
             ))),
             _ => Err(format!("{name} is an invalid duration: write a positive one such as \"10s\", or nanoseconds")),
+        }
+    }
+
+    /// Returns a duration as Go prints it, or an empty text if it is absent or invalid. The field stays unread.
+    pub(super) fn shown_duration(&self, name: &str) -> String {
+        let given = self.0.get(&normalized(name)).and_then(|(_, value)| nanos(value));
+        given.filter(|nanos| *nanos > 0).map(go_duration_text).unwrap_or_default()
+    }
+
+    /// Returns the region and the zone of `Locality`, or nothing.
+    pub(super) fn locality(&mut self) -> Parsed<Vec<String>> {
+        let Some(value) = self.take("Locality").filter(|value| !is_absent(value)) else { return Ok(Vec::new()) };
+        in_field("Locality", Object::read(value, "the value", |it| Ok(vec![it.text("Region")?, it.text("Zone")?])))
+    }
+
+    /// Returns the default one of `Ports`, or else `Port`.
+    pub(super) fn port(&mut self) -> Parsed<u16> {
+        let (port, mut defaults) = (self.get("Port", NUMBER)?, Vec::new());
+        let ports: Vec<Value> = self.get("Ports", "a list")?;
+        for value in &ports {
+            let read =
+                |it: &mut Object<'_>| Ok((it.text("Name")?, it.flag("Default")?, it.get::<u16>("Port", NUMBER)?));
+            let (_, is_default, port) = in_field("Ports", Object::read(value, "each value", read))?;
+            defaults.extend(is_default.then_some(port));
+        }
+        match defaults[..] {
+            [default] => Ok(default),
+            _ if ports.is_empty() => Ok(port),
+            _ => Err("Ports: exactly one must be the default".to_owned()),
         }
     }
 
@@ -138,9 +173,9 @@ pub(super) fn parse_large<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>
     Object::read(&value, "the body", read).map_err(|why| refusal(400, &why))
 }
 
-/// Returns the first value of a body. Consul reads no further either.
+/// Returns the first value of a body. Consul reads no further either, and also replaces bytes that are not UTF-8.
 pub(super) fn decode(body: &[u8]) -> Result<Value, Refusal> {
-    let value = Value::deserialize(&mut serde_json::Deserializer::from_slice(body));
+    let value = Value::deserialize(&mut serde_json::Deserializer::from_str(&String::from_utf8_lossy(body)));
     value.map_err(|error| refusal(400, &format!("Request decode failed: {error}")))
 }
 
@@ -153,7 +188,7 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     let mut service = Registration {
         id: object.text("ID")?,
         name: object.text("Name")?,
-        port: object.get("Port", "a number from 0 to 65535")?,
+        port: object.port()?,
         tags: object.texts("Tags")?,
         meta: object.text_pairs("Meta")?,
         extras: extras(object)?,
@@ -187,10 +222,10 @@ pub(super) fn refuse_mesh(object: &mut Object<'_>) -> Parsed<()> {
     used.map_or(Ok(()), |name| Err(format!("{name}: the service mesh is not served")))
 }
 
-/// Reads `Weights`, `TaggedAddresses` and `EnableTagOverride`.
+/// Reads `Weights`, `TaggedAddresses`, `EnableTagOverride` and `Locality`.
 pub(super) fn extras(object: &mut Object<'_>) -> Parsed<Extras> {
-    const NUMBER: &str = "a number from 0 to 65535";
-    let mut extras = Extras { enables_tag_override: object.flag("EnableTagOverride")?, ..Extras::default() };
+    let (enables_tag_override, locality) = (object.flag("EnableTagOverride")?, object.locality()?);
+    let mut extras = Extras { enables_tag_override, locality, ..Extras::default() };
     if let Some(value) = object.take("Weights").filter(|value| !is_absent(value)) {
         let read = |it: &mut Object<'_>| Ok([it.get("Passing", NUMBER)?, it.get("Warning", NUMBER)?]);
         extras.weights = match in_field("Weights", Object::read(value, "the value", read))? {

@@ -23,6 +23,9 @@ const VIEW: &[&str] = &["filter", "!peer", "!sameness-group"];
 const ACL: &[&str] = &["!expanded"];
 const ACL_LIST: &[&str] = &["policy", "role", "authmethod", "servicename"];
 
+/// The parameters of the routes about this machine's services, for which Consul ignores the datacenter.
+const LOCAL: &[&str] = &["token", "pretty", "ns", "partition"];
+
 const NO_SERVICE: &str = "Missing service name";
 const NO_NODE: &str = "Missing node name";
 const NO_SESSION: &str = "Missing session";
@@ -48,7 +51,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/catalog/node-services/*" [ALL READ VIEW] "filtered" Values, missing(NO_NODE)
         => |ask| ask.catalog(view::NODE_SERVICES);
     GET "/v1/catalog/datacenters" ["token" "pretty"] "none" Values => |ask| ask.datacenters();
-    PUT "/v1/catalog/register" [ALL] "node:write" Small, exact => |ask| ask.catalog_register();
+    PUT "/v1/catalog/register" [ALL] "node:write" Registration, exact => |ask| ask.catalog_register();
     PUT "/v1/catalog/deregister" [ALL] "node:write" Small, exact => |ask| ask.catalog_deregister();
 
     PUT "/v1/session/renew/*" [ALL] "session:write" Small, missing(NO_SESSION) => |ask| ask.renew_session();
@@ -59,27 +62,27 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/session/destroy/*" [ALL] "session:write" Small, missing(NO_SESSION) => |ask| ask.destroy_session();
     PUT "/v1/txn" [ALL READ] "key:write" Values => |ask| ask.txn();
 
-    PUT "/v1/agent/service/register" [ALL "replace-existing-checks"] "service:write" Small
+    PUT "/v1/agent/service/register" [LOCAL "replace-existing-checks"] "service:write" Registration
         => |ask| ask.register_service();
-    PUT "/v1/agent/check/register" [ALL] "service:write, or node:write" Small => |ask| ask.register_check();
-    PUT "/v1/agent/check/pass/*" [ALL "note"] "service:write, or node:write" Small
+    PUT "/v1/agent/check/register" [LOCAL] "service:write, or node:write" Registration => |ask| ask.register_check();
+    PUT "/v1/agent/check/pass/*" [LOCAL "note"] "service:write, or node:write" Small
         => |ask| ask.set_check(Some(CheckStatus::Passing));
-    PUT "/v1/agent/check/warn/*" [ALL "note"] "service:write, or node:write" Small
+    PUT "/v1/agent/check/warn/*" [LOCAL "note"] "service:write, or node:write" Small
         => |ask| ask.set_check(Some(CheckStatus::Warning));
-    PUT "/v1/agent/check/fail/*" [ALL "note"] "service:write, or node:write" Small
+    PUT "/v1/agent/check/fail/*" [LOCAL "note"] "service:write, or node:write" Small
         => |ask| ask.set_check(Some(CheckStatus::Critical));
-    PUT "/v1/agent/check/update/*" [ALL] "service:write, or node:write" Small => |ask| ask.set_check(None);
-    PUT "/v1/agent/check/deregister/*" [ALL] "service:write, or node:write" Small => |ask| ask.deregister_check();
-    PUT "/v1/agent/service/maintenance/*" [ALL "enable" "reason"] "service:write" Small => |ask| ask.maintain();
-    PUT "/v1/agent/service/deregister/*" [ALL] "service:write" Small => |ask| ask.deregister_service();
-    GET "/v1/agent/service/*" [ALL "hash" "wait"] "filtered" Small => |ask| ask.agent_service();
-    GET "/v1/agent/services" [ALL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Services);
-    GET "/v1/agent/checks" [ALL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Checks);
-    GET "/v1/agent/health/service/name/*" [ALL "format"] "filtered" Small, exact
+    PUT "/v1/agent/check/update/*" [LOCAL] "service:write, or node:write" Message => |ask| ask.set_check(None);
+    PUT "/v1/agent/check/deregister/*" [LOCAL] "service:write, or node:write" Small => |ask| ask.deregister_check();
+    PUT "/v1/agent/service/maintenance/*" [LOCAL "enable" "reason"] "service:write" Small => |ask| ask.maintain();
+    PUT "/v1/agent/service/deregister/*" [LOCAL] "service:write" Small => |ask| ask.deregister_service();
+    GET "/v1/agent/service/*" [LOCAL "hash" "wait"] "filtered" Small => |ask| ask.agent_service();
+    GET "/v1/agent/services" [LOCAL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Services);
+    GET "/v1/agent/checks" [LOCAL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Checks);
+    GET "/v1/agent/health/service/name/*" [LOCAL "format"] "filtered" Small, exact
         => |ask| ask.agent_health(Read::HealthByName);
-    GET "/v1/agent/health/service/id/*" [ALL "format"] "filtered" Small, exact
+    GET "/v1/agent/health/service/id/*" [LOCAL "format"] "filtered" Small, exact
         => |ask| ask.agent_health(Read::HealthById);
-    PUT "/v1/agent/maintenance" [ALL "enable" "reason"] "node:write" Small => |ask| ask.maintain();
+    PUT "/v1/agent/maintenance" [LOCAL "enable" "reason"] "node:write" Small => |ask| ask.maintain();
     GET "/v1/agent/self" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_self();
     GET "/v1/agent/version" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_version();
     GET "/v1/agent/metrics" ["token" "pretty" "format"] "loopback, or agent:read" Small, exact, at_nomad
@@ -92,6 +95,8 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/agent/token/agent_recovery" [ALL] "agent:write" Small => |ask| ask.set_recovery_token();
     PUT "/v1/agent/token/agent_master" [ALL] "agent:write" Small => |ask| ask.set_recovery_token();
     PUT "/v1/agent/token/acl_agent_master_token" [ALL] "agent:write" Small => |ask| ask.set_recovery_token();
+    PUT "/v1/agent/token/config_file_service_registration" [ALL] "agent:write" Small
+        => |ask| ask.set_token(|it| &mut it.files);
     PUT "/v1/agent/token/agent" [ALL] "none" Small => ignore_token;
     PUT "/v1/agent/token/acl_agent_token" [ALL] "none" Small => ignore_token;
     PUT "/v1/agent/token/replication" [ALL] "none" Small => ignore_token;

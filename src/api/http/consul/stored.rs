@@ -25,7 +25,7 @@ pub(crate) fn stored_service(file: &Value) -> Parsed<Registration> {
     let mut fields = file["Service"].as_object().cloned().ok_or("its file has no service")?;
     let name = fields.remove("Service").unwrap_or_default();
     fields.insert("Name".to_owned(), name);
-    fields.retain(|name, _| !["CreateIndex", "ModifyIndex", "Locality"].contains(&name.as_str()));
+    fields.retain(|name, _| !["CreateIndex", "ModifyIndex"].contains(&name.as_str()));
     let token = file["Token"].as_str().unwrap_or_default().to_owned();
     Object::read(&fields.into(), "a service", registration::service).map(|it| Registration { token, ..it })
 }
@@ -44,5 +44,7 @@ pub(crate) fn stored_check(file: &Value) -> Parsed<StoredCheck> {
     fields.retain(|name, _| !["Status", "ProxyHTTP", "ProxyGRPC"].contains(&name.as_str()));
     fields.extend(["CheckID", "Name", "Notes"].map(|name| (name.to_owned(), text(name).into())));
     let mut read = Object::read(&fields.into(), "a check", check::read)?;
-    check::name_lone(text("ServiceID"), &mut read).map(|()| StoredCheck::Check(Box::new(registered_check_of(&read))))
+    check::name_lone(text("ServiceID"), &mut read)?;
+    read.shown_times = ["Interval", "Timeout"].map(|name| text(name).to_owned());
+    Ok(StoredCheck::Check(Box::new(registered_check_of(&read))))
 }

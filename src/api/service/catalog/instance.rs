@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::wire::entry::service::InstanceDetails;
 
-use super::json::{RowOutput, derived_tags, push_indexes, push_tags, to_value};
+use super::json::{RowOutput, derived_tags, push_indexes, push_locality, push_tags, to_value};
 
 /// The fields of an instance.
 #[derive(Default)]
@@ -41,7 +41,11 @@ impl InstanceRow<'_> {
         let name = |flat: &'static str| if is_flat { flat } else { &flat["Service".len()..] };
         let extras = self.details.and_then(|details| details.extras.as_deref());
         push_tags(out.field(name("ServiceTags")), self.tags);
-        out.field(name("ServiceAddress")).string(self.address).field(name("ServicePort")).number(self.port.into());
+        out.field(name("ServiceAddress")).string(self.address);
+        let is_of_servers = self.indexes.is_some() && !self.is_filtered;
+        if self.port != 0 || is_flat || !is_of_servers {
+            out.field(name("ServicePort")).number(self.port.into());
+        }
         let meta = self.details.into_iter().flat_map(|details| &details.meta);
         out.field(name("ServiceMeta")).pairs(meta.map(|(key, value)| (&**key, &**value)));
         let given = extras.map(|extras| &extras.tagged_addresses).filter(|given| !given.is_empty());
@@ -62,13 +66,19 @@ impl InstanceRow<'_> {
             .object(|out| _ = out.field("Passing").number(passing.into()).field("Warning").number(warning.into()));
         let overrides = extras.is_some_and(|extras| extras.enables_tag_override);
         out.field(name("ServiceEnableTagOverride")).json(if overrides { "true" } else { "false" });
+        match extras.map(|extras| &extras.locality).filter(|locality| !locality.is_empty()) {
+            Some(locality) => push_locality(locality.iter().map(String::as_str), out.field(name("ServiceLocality"))),
+            None if is_flat && is_of_servers => out.field("ServiceLocality").json("null"),
+            None => {}
+        }
         // The servers of Consul show that an instance is no part of the mesh, and its agents do not. A filter has the
         // whole of these objects among the fields that it adds.
-        if self.indexes.is_some() && !self.is_filtered {
-            if is_flat {
-                out.field("ServiceKind").string("");
-            }
-            out.field(name("ServiceProxy")).json(r#"{"MeshGateway":{},"Expose":{}}"#);
+        if is_of_servers {
+            match is_flat {
+                true => out.field("ServiceKind").string("").field("ServiceSocketPath").string(""),
+                false => out.field("PeerName").string(""),
+            };
+            out.field(name("ServiceProxy")).json(r#"{"Mode":"","MeshGateway":{},"Expose":{}}"#);
             out.field(name("ServiceConnect")).json("{}");
         }
         push_indexes(self.indexes, out);

@@ -125,6 +125,11 @@ pub(in crate::api::service) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut
     }
 }
 
+/// Writes a region and a zone, without an empty one.
+pub(super) fn push_locality<'a>(names: impl IntoIterator<Item = &'a str>, out: &mut impl RowOutput) {
+    out.pairs(["Region", "Zone"].into_iter().zip(names).filter(|(_, name)| !name.is_empty()));
+}
+
 /// Writes items between two brackets, with commas between them.
 pub(in crate::api::service) fn push_joined<T>(
     out: &mut JsonBuffer,

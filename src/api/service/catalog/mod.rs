@@ -21,7 +21,7 @@ use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::service::delete::misdirected;
-use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
+use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_registered_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
@@ -83,6 +83,7 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
         is_consul_token: access.has_consul_token(state),
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
+        takes_large: !ctx.has_earlier_member,
         misdirected: (action == DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
     }))
 }
@@ -103,7 +104,7 @@ pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, c
         }));
     }
     access.require(may_ask)?;
-    check_tags(&args.tags).map_err(|why| coded(400, why))?;
+    check_registered_tags(&args.tags).map_err(|why| coded(400, why))?;
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
     }

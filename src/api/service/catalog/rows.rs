@@ -1,4 +1,4 @@
-//! Writes instances, nodes and checks in the JSON of Consul 1.7.3.
+//! Writes instances, nodes and checks in the JSON of Consul 1.16.4.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::msgpack::owned;
 
 use super::instance::InstanceRow;
-use super::json::{RowOutput, derived_tags, push_indexes};
+use super::json::{RowOutput, derived_tags, push_indexes, push_locality};
 use super::machines::{Machine, has_agent};
 use super::member::Member;
 
@@ -117,6 +117,9 @@ impl<'a> Writer<'a> {
             Row::Check(check) => self.push_check(check, out),
             Row::Node(machine) => out.object(|out| {
                 self.push_node_fields(machine, "Meta", out);
+                if let Some(locality) = machine.node.and_then(|node| node.locality()) {
+                    push_locality(locality, out.field("Locality"));
+                }
                 push_indexes(Some(machine.indexes(self.state)), out);
             }),
             Row::Member { machine, is_wan, has_acls } => out.json(&self.member(machine, is_wan, has_acls).to_string()),

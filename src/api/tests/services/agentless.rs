@@ -132,10 +132,10 @@ fn checks_decide_the_status_until_they_are_moved_or_removed() {
     assert_eq!(stored, r#"{"HTTP":"http://db/","Interval":"10s"}"#);
     world.change_catalog("register", rds(json!({ "Check": { "CheckID": "up", "Status": "critical" } })));
     assert_eq!(world.shown_on_rds(&["a", "b"]), ["192.0.2.9 failing node check up"; 2]);
-    world.change_catalog("deregister", json!({ "Node": "rds", "CheckID": "up" }));
+    world.change_catalog("deregister", json!({ "Node": "rds", "CheckID": "UP" }));
     world.change_catalog(
         "deregister",
-        json!({ "Node": "rds", "ServiceID": "b", "Address": "192.0.2.9", "Datacenter": "dc1" }),
+        json!({ "Node": "rds", "ServiceID": "B", "Address": "192.0.2.9", "Datacenter": "dc1" }),
     );
     assert_eq!(world.shown_on_rds(&["a", "b"]), ["192.0.2.9 passing", ""]);
     let written = world.written.len();
@@ -166,7 +166,7 @@ fn a_bad_registration_is_refused_with_its_cause() {
     let mut world = World::with_node();
     world.change_catalog("register", rds(json!({})));
     let agent = world.state.node(NODE).unwrap().name.to_uppercase();
-    let many: Vec<Value> = (0..17).map(|nth| json!({ "CheckID": nth.to_string() })).collect();
+    let many: Vec<Value> = (0..513).map(|nth| json!({ "CheckID": nth.to_string() })).collect();
     let written = world.written.len();
     for (body, status, cause) in [
         (json!({}), 400, "Must provide node"),
@@ -188,7 +188,8 @@ fn a_bad_registration_is_refused_with_its_cause() {
         (rds(json!({ "Check": { "CheckID": "serfHealth" } })), 400, "serfHealth"),
         (rds(json!({ "Check": { "CheckID": "c", "Node": "other" } })), 400, "does not match"),
         (rds(json!({ "Check": { "CheckID": "c", "ServiceID": "x" } })), 400, "Missing service registration"),
-        (rds(json!({ "Checks": many })), 400, "at most 16 checks"),
+        (rds(json!({ "Checks": many })), 400, "at most 512 checks"),
+        (rds(json!({ "Check": { "CheckID": "c", "Type": "session" } })), 400, "the type session"),
     ] {
         let (got, text) = world.ask_consul_port(&consul_port(), "PUT catalog/register", &body);
         assert!(got == status && text.contains(cause), "{body}: {got} {text}");
@@ -200,6 +201,24 @@ fn a_bad_registration_is_refused_with_its_cause() {
         assert!(status == 403 && text.contains("loopback"), "{text}");
     }
     assert_eq!(world.written.len(), written);
+}
+
+#[test]
+fn only_the_extended_command_gives_an_owner_more_than_16_checks() {
+    let mut world = World::new();
+    let checks = |count: usize| Vec::from_iter((0..count).map(|nth| json!({ "CheckID": nth.to_string() })));
+    world.ctx.has_earlier_member = true;
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db" }, "Checks": checks(16) })));
+    assert!(matches!(world.written[..], [Command::CatalogBatch { .. }]));
+    let seventeen = rds(json!({ "Checks": checks(17) }));
+    let (status, text) = world.ask_consul_port(&consul_port(), "PUT catalog/register", &seventeen);
+    assert!(status == 400 && text.contains("at most 16 checks"), "{text}");
+
+    world.ctx.has_earlier_member = false;
+    world.change_catalog("register", rds(json!({ "Checks": checks(512) })));
+    assert!(matches!(world.written[..], [_, Command::Extended(_)]));
+    world.change_catalog("deregister", json!({ "Node": "rds", "CheckID": "0" }));
+    assert_eq!(world.on_rds("db").unwrap().node.checks.iter().count(), 511);
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn every_row_keeps_the_node_apart_from_the_instance_and_has_its_further_fields()
     let tagged_addresses = [("grpc".to_owned(), ("grpc://h:1".to_owned(), 1))].into();
     let host = "DB.example.org".to_owned();
     let extras =
-        Extras { host, weights: Some([5, 2]), tagged_addresses, enables_tag_override: true, is_unresolved: false };
+        Extras { host, weights: Some([5, 2]), tagged_addresses, enables_tag_override: true, ..Extras::default() };
     world.add_instance("db", extras, checked(CheckStatus::Warning));
     for (view, name, node, meta, service) in [
         (view::SERVICE, "db", "/0/", "NodeMeta", "/0/Service"),

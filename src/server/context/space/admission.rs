@@ -88,7 +88,7 @@ fn kv_refused_from(op: &KvOp) -> Shortage {
 pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finish, state: &State) -> Shortage {
     let is_new = |spec: &&InstanceSpec| state.instance(&spec.name).is_none();
     let unlists = |spec: &InstanceSpec| state.instance(&spec.name).is_some_and(|it| it.is_only_unlisted_by(spec));
-    match (command, finish) {
+    match (command.inner(), finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
         // The handler knew of the shortage, and has kept only failures and removals.
         (_, Finish::ServicePublish(reply)) if reply.lacks_room && reply.own_rights.is_nil() => Shortage::Exhausted,

@@ -18,6 +18,7 @@ use crate::server::report::stats;
 use crate::server::tables::parked::Query;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::session::WriteStamp;
+use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::Msg;
 
 /// The fields of a [`Ctx`] that belong to one run of a handler.
@@ -114,6 +115,10 @@ impl Server {
         self.outputs.output(Output::Run(self.jobs.begin(work, query.caller, ctx, wanted)));
     }
 
+    fn has_earlier_member(&self) -> bool {
+        self.peers.check_all_support(&self.current_state.load(), CommandTag::Extended as u64).is_err()
+    }
+
     /// Returns a copy of the shared context with data that only the event loop has, if the query's method needs any.
     fn ctx_with_loop_info(&mut self, now: Instant, query: &Query) -> Option<Box<Ctx>> {
         let node_id = || NodeSpecificRequest::from_bytes(&query.body).ok().map(|request| request.node_id);
@@ -127,7 +132,11 @@ impl Server {
                 let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&id).max(self.tasks.liveness.heard(&id))?;
                 Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
-            Need::FreeSpace => self.ctx_with_growth_refusals(now, query.body.len()),
+            Need::FreeSpace => Ctx {
+                has_earlier_member: self.has_earlier_member(),
+                ..self.ctx_with_growth_refusals(now, query.body.len())
+            },
+            Need::Versions => Ctx { has_earlier_member: self.has_earlier_member(), ..self.ctx.clone() },
             Need::HistorySpace => {
                 Ctx { history_space: self.history_space(&self.current_state.load()), ..self.ctx.clone() }
             }

@@ -44,7 +44,7 @@ fn register(new: &CatalogRegistration, catalog: &mut Catalog) {
 }
 
 fn apply(command: &Command, catalog: &mut Catalog) {
-    match command {
+    match command.inner() {
         Command::CatalogRegister { registration, .. } => register(registration, catalog),
         Command::CatalogBatch { steps, .. } => {
             steps.iter().flat_map(|step| &step.registration).for_each(|new| register(new, catalog));

@@ -52,6 +52,8 @@ pub(crate) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
         remove_after: (check.remove_after_millis > 0).then(|| Duration::from_millis(check.remove_after_millis)),
         saved: SavedResult { status: Some(status), output: check.output.clone(), renewed_at: check.renewed_at },
         registrant: check.registrant.clone(),
+        shown_times: [check.shown_interval.clone(), check.shown_timeout.clone()],
+        output_bytes_max: check.output_bytes_max,
     }
 }
 
@@ -125,6 +127,9 @@ pub(crate) fn registered_check_of(definition: &CheckDefinition) -> RegisteredChe
         output: definition.saved.output.clone(),
         renewed_at: definition.saved.renewed_at,
         registrant: definition.registrant.clone(),
+        shown_interval: definition.shown_times[0].clone(),
+        shown_timeout: definition.shown_times[1].clone(),
+        output_bytes_max: definition.output_bytes_max,
         ..RegisteredCheck::default()
     };
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
@@ -198,6 +203,9 @@ mod tests {
                 is_warning: true,
                 output: "o".into(),
                 renewed_at: 9,
+                shown_interval: "0s".into(),
+                shown_timeout: "1s".into(),
+                output_bytes_max: 10,
                 registrant: "r".into(),
                 ..common.clone()
             },

@@ -88,6 +88,22 @@ fn dns_takes_a_token_of_its_own_at_once_and_keeps_it_until_it_is_cleared() {
 }
 
 #[test]
+fn the_services_of_files_are_published_with_a_token_from_the_api_across_a_restart() {
+    let (rpc, dir) = (own_address(), tempfile::tempdir().unwrap());
+    let flags = ["-hcl=service { name = \"filed\" }"];
+    let (mut agent, root) = start_with_policy(rpc, dir.path(), &flags);
+    let is_listed = |root: &Consul, name: &str| root.get(&format!("health/service/{name}?passing")).json() != json!([]);
+    agent.log.until("the servers refuse a service");
+    let body = json!({ "Token": new_token(&root).0 }).to_string();
+    let set = |caller: &Consul| caller.request("PUT", "agent/token/config_file_service_registration", &body).status;
+    assert_eq!((is_listed(&root, "filed"), set(&Consul::of(&agent)), set(&root)), (false, 403, 200));
+    eventually("the service", || is_listed(&root, "filed").then_some(()));
+    agent.stop();
+    let (_agent, root) = start_with_policy(rpc, dir.path(), &["-hcl=service { name = \"later\" }"]);
+    eventually("the later service", || is_listed(&root, "later").then_some(()));
+}
+
+#[test]
 fn a_deleted_token_changes_nothing_but_a_ttl() {
     let dir = tempfile::tempdir().unwrap();
     let (_agent, root) = start_with_policy(own_address(), dir.path(), &[]);

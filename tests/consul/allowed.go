@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -49,6 +50,8 @@ var allowed = []struct {
 		"agent/self needs no token, nor do reloads and metrics over loopback."},
 	{re(`headers\.X-Consul-Results-Filtered-By-ACLs$`), nil,
 		"No answer reveals that there is something which its caller may not see."},
+	{re(`\.(Output|Notes|Name|\w*Address)$`), isShortenedForm,
+		"The long texts of a check are cut, and an IP address takes its usual form."},
 	{re(`\.Type$`), func(d difference) bool { return d.want == "" },
 		"A check has its type in every list."},
 	{re(`^health/.*\.Output$`), func(d difference) bool { return d.history.lagging[d.checkField("CheckID")] },
@@ -81,6 +84,16 @@ func isNeverCompared(d difference) bool {
 		}
 	}
 	return false
+}
+
+var letters = re(`^\$(\d+)$`)
+
+func isShortenedForm(d difference) bool {
+	want, got := fmt.Sprint(d.want), fmt.Sprint(d.got)
+	if address, err := netip.ParseAddr(strings.Trim(want, "[]")); err == nil {
+		return address.String() == got
+	}
+	return letters.MatchString(want) && (got == "$512" || (got == "$256" && strings.HasSuffix(d.field, ".Name")))
 }
 
 func isNodeAddressForEmpty(d difference) bool { return d.want == "" && d.got == d.nodeAddress }

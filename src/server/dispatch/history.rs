@@ -11,7 +11,16 @@ use crate::server::tasks::history::{Retention, Room};
 use crate::state::State;
 use crate::state::history::Store;
 use crate::wire::entry::history::{HistoryLimits, KvVersioned, VersionTerms, Versioned};
+use crate::wire::entry::kv::KvVerb;
 use crate::wire::entry::{Command, CommandTag};
+
+fn deletes_prefix(command: &Command) -> bool {
+    match command {
+        Command::KvApply(op) | Command::KvDeleteTree { op, .. } => op.verb == KvVerb::DeleteTree,
+        Command::KvTransact { ops } => ops.iter().any(|op| op.verb == KvVerb::DeleteTree),
+        _ => false,
+    }
+}
 
 impl Server {
     pub(super) fn history_space(&self, state: &State) -> HistorySpace {
@@ -87,7 +96,13 @@ impl Server {
         if !self.ctx.server.keeps_history_of(store) {
             return command;
         }
-        let (versions, bytes) = (self.settings.history_versions, self.history_bytes_max(state, store));
+        let versions = self.settings.history_versions;
+        // The deletion of a prefix may free all the memory that the data takes.
+        let bytes = if deletes_prefix(&command) {
+            self.history_space(state).beside(0)
+        } else {
+            self.history_bytes_max(state, store)
+        };
         let terms = VersionTerms { author: author.clone(), limits: HistoryLimits { versions, bytes } };
         match store {
             Store::Variables => Command::VersionedFairly(Versioned { command: Box::new(command), terms }),

@@ -2,9 +2,13 @@
 //!
 //! Making the versions of a large prefix takes several times as long as deleting it, and no other write is applied
 //! meanwhile. The deletion therefore only queues the old rows. Later entries record them in steps, in their order and
-//! before any later change. The queue needs no cap: it counts as history, and only memory that was data can make it grow.
+//! before any later change.
+//!
+//! The versions of a small key take about twice its memory, and each reader of the queue makes its own. A deletion therefore
+//! queues no more than the history has room for: see [`History::within_room`].
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::Vector;
@@ -13,13 +17,16 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::kv::KvRow;
 use crate::state::section::{Rows, Section, fields, tag};
+use crate::state::table::EntryPosition;
+use crate::state::var::table::with_key;
+use crate::state::watch::KV_NAMESPACE;
 use crate::wire::entry::CommandTag;
 use crate::wire::entry::history::VersionTerms;
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded, owned};
 
 use super::keys::KeyWrite;
-use super::losses::Point;
+use super::losses::{Point, directory};
 use super::rows::{content_tag, plain_content};
 use super::{Content, History, VERSION_BYTES};
 
@@ -50,6 +57,48 @@ impl KeyWrite {
 }
 
 impl History {
+    /// Returns the changes of a large deletion that fit, and records the others as lost. Small directories come first.
+    ///
+    /// The history may grow to twice its room, since only a later trim decides whether older versions or these must go. A
+    /// key that has versions always gets its deletion, or else the last of them would pass for current.
+    pub(super) fn within_room(
+        &mut self,
+        at: EntryPosition,
+        writes: Vec<KeyWrite>,
+        terms: &VersionTerms,
+    ) -> Vec<KeyWrite> {
+        let mut free = terms.limits.bytes.saturating_mul(2).saturating_sub(self.totals.bytes + self.backlog.bytes);
+        if writes.iter().map(|write| write.bytes(terms)).sum::<u64>() <= free {
+            return writes;
+        }
+        let mut shares = BTreeMap::<&str, u64>::new();
+        for write in &writes {
+            *shares.entry(directory(&write.key)).or_default() += write.bytes(terms);
+        }
+        let mut by_size: Vec<&mut u64> = shares.values_mut().collect();
+        by_size.sort();
+        for share in by_size {
+            *share = free.min(*share);
+            free -= *share;
+        }
+        let queued = self.backlog.writes.iter().filter(|(write, _)| write.content == Content::Current);
+        let queued: BTreeSet<&str> = queued.map(|(write, _)| &*write.key).collect();
+        let mut kept = Vec::new();
+        for write in &writes {
+            let (share, bytes) = (shares.entry(directory(&write.key)).or_default(), write.bytes(terms));
+            let has_versions =
+                queued.contains(&*write.key) || with_key(KV_NAMESPACE, &write.key, |key| self.table.row(key).is_some());
+            if bytes <= *share || has_versions || write.content != Content::Deleted {
+                *share = share.saturating_sub(bytes);
+                kept.push(write.clone());
+            } else {
+                with_key(KV_NAMESPACE, &write.key, |key| self.losses.note(at.index, key, write.at));
+            }
+        }
+        self.losses.note_early(at, (writes.len() - kept.len()) as u64);
+        kept
+    }
+
     /// Records up to `most` changes: first those of the backlog, and then these. The rest joins the backlog.
     pub(super) fn record_keys(&mut self, index: Index, writes: Vec<KeyWrite>, terms: &VersionTerms, most: usize) {
         if self.backlog.is_empty() && writes.len() <= most {

@@ -97,6 +97,7 @@ impl State {
         let history = &mut self.key_history;
         let makes_room = history.backlog.is_empty() && writes.iter().any(|write| write.content == Content::Current);
         let bytes_max = terms.limits.bytes.max(history.totals.bytes);
+        let writes = if writes.len() > RECORDED_BY_WRITE { history.within_room(at, writes, terms) } else { writes };
         history.record_keys(at.index, writes, terms, RECORDED_BY_WRITE);
         if makes_room && history.backlog.is_empty() && history.totals.bytes > bytes_max {
             history.trim(at, trimmed_bytes(bytes_max));

@@ -6,6 +6,8 @@ use crate::wire::body::kv::{KvWriteRequest, KvWriteResponse};
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::body::var::history::{PastRequest, PastResponse};
 use crate::wire::entry::Command;
+use crate::wire::entry::history::KvVersioned;
+use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::msgpack::Bytes;
 
 use super::tree::query;
@@ -171,6 +173,26 @@ fn a_large_deletion_is_recorded_in_steps_but_seen_at_once() {
     assert!(!api.state().history(Store::Keys).has_backlog());
     assert_eq!(api.of_key("other/3/99", "Change"), json!(["created", "deleted", "created"]));
     assert_eq!(api.past("shop", deleted - 1, Duration::ZERO).0.len(), 400);
+}
+
+#[test]
+fn a_deletion_beyond_the_room_queues_only_what_fits_and_says_so() {
+    let mut api = Api::new();
+    let logged = |verb: KvVerb, key: &str| KvOp { verb, key: key.into(), ..KvOp::default() };
+    for hundred in 0..10 {
+        let ops = (0..100).map(|nth| logged(KvVerb::Set, &format!("big/{hundred}{nth:02}"))).collect();
+        api.0.apply_and_notify(Command::KvTransact { ops });
+    }
+    api.0.apply_and_notify(Command::KvApply(logged(KvVerb::Set, "small/a")));
+    let before = api.set("big/with-versions", "v");
+    let mut deletion = KvVersioned::default();
+    *deletion.command = Command::KvApply(logged(KvVerb::DeleteTree, ""));
+    (deletion.terms.limits.versions, deletion.terms.limits.bytes) = (10, 100_000);
+    api.0.apply_and_notify(Command::KvVersioned(deletion));
+
+    assert!((150_000..210_000).contains(&api.state().history_bytes()) && api.state().early_drops().count > 600);
+    assert_eq!(api.past("small/", before, Duration::ZERO), (vec!["restore small/a".into()], true));
+    assert_eq!(api.past("big/w", before, Duration::ZERO), (vec!["restore big/with-versions".into()], false));
 }
 
 #[test]

@@ -47,6 +47,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("1ce9abb", 111),
     ("command-116", 116),
     ("command-117", 117),
+    ("command-124", 124),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

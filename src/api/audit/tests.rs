@@ -18,6 +18,7 @@ use crate::wire::body::session::{
 };
 use crate::wire::body::var::{TxnOp, TxnRequest, Variable, VariableLock, VariablesApplyRequest};
 use crate::wire::entry::Command;
+use crate::wire::entry::catalog::{CatalogCheck, CatalogRegistration, CatalogStep};
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned};
 
@@ -102,6 +103,18 @@ fn an_introduction_a_list_and_a_drain_say_what_they_concern() {
         WrittenObjects::of(&command, &Finish::Nothing, &world.state).unwrap().replace_in(&mut subject);
         assert_eq!(subject.operation, operation);
     }
+}
+
+#[test]
+fn a_batch_of_one_registration_names_its_checks() {
+    let world = World::new();
+    let checks = vec![CatalogCheck { id: "c".to_owned(), ..CatalogCheck::default() }];
+    let new = CatalogRegistration { node: "n".to_owned(), checks, ..CatalogRegistration::default() };
+    let steps = vec![CatalogStep { registration: Some(new), ..CatalogStep::default() }];
+    let command = Command::CatalogBatch { steps, namespace: "default".into(), permitted: None };
+    let mut subject = Subject::default();
+    WrittenObjects::of(&command, &Finish::Nothing, &world.state).unwrap().replace_in(&mut subject);
+    assert_eq!(subject.objects, ["n", "c"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::api::outcome::Finish;
 use crate::state::State;
 use crate::wire::entry::Command;
+use crate::wire::entry::catalog::{CatalogRegistration, CatalogStep};
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::object::ObjectWrite;
 
@@ -108,10 +109,11 @@ impl WrittenObjects {
                 named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
             }
             Command::CatalogRegister { registration: new, namespace, .. }
-            | Command::CatalogRegisterDefined { registration: new, namespace, .. } => {
-                let instance = new.instance.iter().flat_map(|instance| [&instance.name, &instance.details.id]);
-                let checks = new.checks.iter().map(|check| &check.id);
-                named([&new.node].into_iter().chain(instance).chain(checks)).within(namespace)
+            | Command::CatalogRegisterDefined { registration: new, namespace, .. } => registered(new).within(namespace),
+            Command::CatalogBatch { steps, namespace, .. }
+                if let [CatalogStep { registration: Some(new), .. }] = &steps[..] =>
+            {
+                registered(new).within(namespace)
             }
             Command::CatalogBatch { steps, namespace, .. } => {
                 let names = steps.iter().flat_map(|step| match &step.registration {
@@ -175,6 +177,13 @@ impl WrittenObjects {
             subject.operation.clone_from(operation);
         }
     }
+}
+
+/// Returns the node, the service, the instance and the checks of a registration in the catalog.
+fn registered(new: &CatalogRegistration) -> WrittenObjects {
+    let instance = new.instance.iter().flat_map(|instance| [&instance.name, &instance.details.id]);
+    let checks = new.checks.iter().map(|check| &check.id);
+    named([&new.node].into_iter().chain(instance).chain(checks))
 }
 
 /// Lists the names in optional fields, without the empty ones.

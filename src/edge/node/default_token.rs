@@ -291,6 +291,16 @@ mod tests {
     }
 
     #[test]
+    fn the_stored_tokens_for_dns_and_for_files_outlast_a_change_of_the_default_one() {
+        let (moved, configured) = (Moved::new(""), Token("a".to_owned()));
+        let fixture = include_bytes!("../../../tests/released/node/default-token-1-api");
+        fs::write(moved.0.path().join(FILE), fixture).unwrap();
+        let orders = TokenOrders { default: Some(Token("y".to_owned())), ..TokenOrders::default() };
+        assert_eq!(in_force(&moved.1, [&configured; 2], &orders).unwrap().map(|it| it.0).concat(), "yd");
+        assert!(fs::read_to_string(moved.0.path().join(FILE)).unwrap().contains("files_of_api"));
+    }
+
+    #[test]
     fn format_1_is_read() {
         let moved = Moved::new("");
         fs::write(moved.0.path().join(FILE), include_bytes!("../../../tests/released/node/default-token-1")).unwrap();

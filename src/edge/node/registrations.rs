@@ -240,6 +240,19 @@ mod tests {
     }
 
     #[test]
+    fn an_instance_keeps_its_locality_and_a_check_its_shown_times_and_size_of_output() {
+        let folder = tempfile::tempdir().unwrap();
+        let fixture = include_bytes!("../../../tests/released/node/registrations-2-locality");
+        std::fs::write(folder.path().join(FILE), fixture).unwrap();
+        save(folder.path(), "n".to_owned(), load(folder.path(), "n", false).unwrap()).unwrap();
+        let saved: Value = serde_json::from_slice(&std::fs::read(folder.path().join(FILE)).unwrap()).unwrap();
+        let (service, check) = (&saved["services"][0], &saved["services"][0]["checks"][0]);
+        assert_eq!(service["locality"], serde_json::json!(["eu", "eu-1"]));
+        assert_eq!([&check["shown_interval"], &check["shown_timeout"]], ["10ms", "0s"]);
+        assert_eq!(check["output_bytes_max"], 100);
+    }
+
+    #[test]
     fn only_a_local_alias_without_a_caller_gets_a_token() {
         let folder = tempfile::tempdir().unwrap();
         for (fixture, expected) in [

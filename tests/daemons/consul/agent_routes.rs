@@ -84,6 +84,38 @@ fn the_optional_fields_come_back_as_they_were_given_and_others_are_refused_by_na
 }
 
 #[test]
+fn a_body_with_too_many_checks_or_values_is_refused_but_a_text_may_have_any_commas() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    let error = register(&consul, ("web", 1), json!({ "Checks": vec![json!({ "TTL": "1h" }); 30_000] }), 400);
+    assert!(error.contains("Checks: a node has at most 8192"), "{error}");
+    register(&consul, ("web", 1), json!({ "Check": { "CheckID": "c", "TTL": "1h" } }), 200);
+    let error = put(&consul, "check/update/c", json!({ "Status": "passing", "Output": vec![0; 200_000] }), 413);
+    assert!(error.contains("100000 values"), "{error}");
+    put(&consul, "check/update/c", json!({ "Status": "passing", "Output": "\",".repeat(300_000) }), 200);
+}
+
+#[test]
+fn odd_spellings_get_the_answers_of_consul() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    let checks = ["critical", "passing"].map(|status| json!({ "CheckID": "same", "TTL": "1h", "Status": status }));
+    register(&consul, ("web", 1), json!({ "Checks": checks }), 200);
+    assert_eq!(check_ids(&consul), ["same"]);
+    until_dig(&agent, "web", Ok(vec![1]));
+    assert_eq!(["1", "-1"].map(|index| consul.get(&format!("agent/service/i/1?index={index}")).status), [200, 400]);
+    let is_empty = |state: &str| consul.get(&format!("health/state/{state}")).json() == json!([]);
+    assert_eq!(["any", "PASSING", "ANY"].map(is_empty), [false, false, true]);
+    for path in ["agent/service//deregister/i/1", "agent//service/deregister/i/1"] {
+        let response = consul.request("PUT", path, "");
+        assert_eq!((response.status, response.header("location")), (307, Some("/v1/agent/service/deregister/i/1")));
+    }
+    assert_eq!(check_ids(&consul), ["same"]);
+}
+
+#[test]
 fn the_checks_and_the_maintenance_of_the_node_unlist_all_instances_across_a_restart() {
     let server = Daemon::start("");
     let lines = format!("{PORTS}node.service = [{{ name = 'ssh', address = '192.0.2.9', port = 22 }}]");

@@ -101,6 +101,8 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn agent_service(&self) -> PlanResult {
+        // Only `hash` makes this read wait, but Consul refuses a malformed index here too.
+        self.index()?;
         self.agent_read(Read::Service(self.query.text("hash")), ConsulRendering::AgentService)
     }
 

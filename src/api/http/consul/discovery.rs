@@ -15,7 +15,9 @@ use super::{ConsulRendering, ConsulRequest, meta_headers};
 impl ConsulRequest<'_> {
     /// Plans a read under `catalog` or `health`.
     pub(super) fn catalog(&self, view: &str) -> PlanResult {
-        self.view(view, self.name(), self.read()?)
+        // Consul takes a status in any letter case, but `any` only in lower case. No check has the status `unknown`.
+        let is_no_status = view == view::CHECKS && self.name() != "any" && self.name().eq_ignore_ascii_case("any");
+        self.view(view, if is_no_status { "unknown" } else { self.name() }, self.read()?)
     }
 
     pub(super) fn datacenters(&self) -> PlanResult {

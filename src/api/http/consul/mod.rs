@@ -124,6 +124,10 @@ impl ConsulRequest<'_> {
 
     /// Names the verbs of `pattern`, and refuses that of the request unless it asks for them.
     fn wrong_verb(&self, pattern: &str) -> PlanResult {
+        // An unclean path may fit the wildcard of another route.
+        if let Some(reply) = paths::redirect(self.request) {
+            return Err(reply.into());
+        }
         let rows = ROWS.iter().filter(|row| row.route.pattern == pattern);
         let allowed: Vec<&str> = rows.flat_map(|row| row.route.verbs).copied().collect();
         let reply = match &*self.request.method {
@@ -174,15 +178,20 @@ impl ConsulRequest<'_> {
 
     fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
         let allow_stale = self.allows_stale()?;
-        let index = self.query.non_empty("index").map_or(Ok(0), parse_uint);
         Ok(ReadOptions {
             region: &self.info.region,
             auth_token: self.token(),
             allow_stale,
-            min_query_index: index.map_err(|_| refusal(400, "Invalid index: write the number in X-Consul-Index"))?,
+            min_query_index: self.index()?,
             max_query_time: self.query.wait()?,
             ..ReadOptions::default()
         })
+    }
+
+    fn index(&self) -> Result<u64, Refusal> {
+        let given = self.query.pairs().find(|it| it.0 == "index").map(|it| it.1).filter(|text| !text.is_empty());
+        let index = given.map_or(Ok(0), parse_uint);
+        index.map_err(|_| refusal(400, "Invalid index: write the number in X-Consul-Index"))
     }
 
     fn allows_stale(&self) -> Result<bool, Refusal> {

@@ -1,6 +1,6 @@
 //! Handles Consul's paths that have redundant slashes or dots, arrive at the wrong port, or are not served.
 //!
-//! Consul redirects every request for an unclean path. Here a read gets 301, and the PUT of a key 307, because Go's client
+//! Consul redirects every request for an unclean path. Here a read gets 301, and a PUT 307, because Go's client
 //! repeats a write as a GET after a 301. A DELETE gets none: that of `app/$UNSET/` must not become one of `app/`.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -37,11 +37,22 @@ pub(super) fn moved(status: u16, location: String) -> HttpReply {
     reply.with_headers([("Location", location)])
 }
 
-/// Refuses a path that has no route. A read is redirected if its path is unclean.
-pub(super) fn not_served(HttpRequest { method, path, query, .. }: &HttpRequest) -> Refusal {
-    if let Some(clean) = cleaned(path).filter(|clean| method == "GET" && clean.starts_with("/v1/")) {
-        return moved(301, with_query(clean, query)).into();
+/// Returns the redirect for a request that fits no route, if its path is unclean.
+pub(super) fn redirect(HttpRequest { method, path, query, .. }: &HttpRequest) -> Option<HttpReply> {
+    let status = match method.as_str() {
+        "GET" => 301,
+        "PUT" => 307,
+        _ => return None,
+    };
+    cleaned(path).filter(|clean| clean.starts_with("/v1/")).map(|clean| moved(status, with_query(clean, query)))
+}
+
+/// Refuses or redirects a path that has no route.
+pub(super) fn not_served(request: &HttpRequest) -> Refusal {
+    if let Some(reply) = redirect(request) {
+        return reply.into();
     }
+    let HttpRequest { method, path, .. } = request;
     let served = "holdfast-routes(7) lists the routes of this port";
     let feature = feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();
     refusal(501, &format!("not served by holdfast: {method} {path}{feature}; {served}"))
@@ -56,7 +67,6 @@ fn feature_of(path: &str) -> Option<&'static str> {
         ("query", _) => "prepared queries",
         ("event", _) => "events and exec",
         ("acl", _) => "legacy ACLs, OIDC logins, the list of templates, and replication",
-        ("agent", "token") => "an agent's tokens other than the default one, which holdfast does not need",
         ("operator", "keyring") => "gossip",
         ("coordinate", _) => "network coordinates",
         ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "other datacenters and clusters",

@@ -15,8 +15,8 @@ use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
 use crate::base::service::{
-    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, in_field,
-    parse_address_or_host,
+    CheckStatus, Extras, REGISTERED_CHECKS_MAX, check_id, check_meta, check_registered_name, check_registered_tags,
+    in_field, parse_address_or_host,
 };
 use crate::wire::body::registration::formats::registered_check_of;
 use crate::wire::body::registration::{RegisteredCheck, Registration};
@@ -158,6 +158,23 @@ impl<'a> Object<'a> {
     }
 }
 
+/// Maximum number of the values in the lists and objects of a body. A decoded one takes up to a hundred times its size.
+const VALUES_MAX: usize = 100_000;
+
+/// Counts the values in the lists and objects of JSON, without decoding it. An empty list or object counts as one.
+fn count_values(json: &[u8]) -> usize {
+    let (mut bytes, mut is_in_text, mut count) = (json.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match *byte {
+            b'"' => is_in_text = !is_in_text,
+            b'\\' => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_in_text => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 /// Reads a body with one of the functions below.
 pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
     if body.len() > SMALL_BODY_BYTES {
@@ -168,6 +185,9 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
 
 /// Like [`parse`], for a route that reads a large body off the event loop.
 pub(super) fn parse_large<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
+    if count_values(body) > VALUES_MAX {
+        return Err(refusal(413, &format!("the request body is too large: the limit is {VALUES_MAX} values")));
+    }
     // Go decodes null like an object without fields.
     let value = Some(decode(body)?).filter(|value| !value.is_null()).unwrap_or_else(|| serde_json::json!({}));
     Object::read(&value, "the body", read).map_err(|why| refusal(400, &why))
@@ -245,6 +265,10 @@ pub(super) fn extras(object: &mut Object<'_>) -> Parsed<Extras> {
 fn checks(object: &mut Object<'_>, service_id: &str) -> Parsed<Vec<RegisteredCheck>> {
     let list: Vec<Value> = object.get("Checks", "a list")?;
     let given: Vec<_> = object.take("Check").into_iter().chain(&list).filter(|value| !is_absent(value)).collect();
+    // The agent compares each check with all others on the event loop, before it counts those of the node.
+    if given.len() > REGISTERED_CHECKS_MAX {
+        return Err(format!("Checks: a node has at most {REGISTERED_CHECKS_MAX} registered checks"));
+    }
     let mut checks: Vec<RegisteredCheck> = Vec::new();
     for (nth, value) in (1..).zip(&given) {
         let (place, suffix) = match given.len() {

@@ -43,14 +43,16 @@ pub(crate) struct PrefixArgs {
 /// The flags that describe this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct MachineArgs {
-    /// Keep all files in this directory, and leave systemd alone; needs no root
+    /// Keep all files in this directory; needs neither root nor systemd
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Name of this machine in the cluster [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Address at which the others reach this server; HTTP uses the port below. An agent takes a loopback address to
-    /// listen on [default: that of the default route, and port 4647]
+    /// Address at which the others reach this server
+    ///
+    /// HTTP uses the port below. An agent takes a loopback address to listen on [default: that of the default route,
+    /// and port 4647]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
     /// Set this server's data aside, and start anew
@@ -104,13 +106,15 @@ pub(crate) struct JoinArgs {
     /// The machine.
     #[command(flatten)]
     pub machine: MachineArgs,
-    /// Address of a server, if those that this machine knows have changed; can be given more than once
+    /// Address of a server, if the known ones have changed; can be repeated
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peer: Vec<String>,
-    /// Time limit for each step that waits for the cluster or for this machine's process [default: 1m]
+    /// Time limit for each step that waits [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub wait: Option<Duration>,
-    /// Have systemd-resolved or dnsmasq ask this agent, so that names such as web.service.consul work for every program
+    /// Make names such as web.service.consul work for every program
+    ///
+    /// This sets up systemd-resolved or dnsmasq to ask the agent
     #[arg(long)]
     pub resolver: bool,
     /// Take the place of the Consul agent whose files are in this directory: its services, names and ports
@@ -122,7 +126,9 @@ pub(crate) struct JoinArgs {
     /// Join although a restriction of Consul's on who may call is lost; "holdfast consul check" lists them
     #[arg(long, requires = "from_consul")]
     pub accept_lost_protections: bool,
-    /// Let callers in these networks, such as the machine's containers, use Consul's API as local programs do
+    /// Treat callers of Consul's API in these networks as local programs
+    ///
+    /// Use it for the machine's containers
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "from_consul")]
     pub local_networks: Vec<String>,
     /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
@@ -144,32 +150,39 @@ pub(crate) struct JoinTokenArgs {
     /// Let any number of agents use the token, as machine images need
     #[arg(long, conflicts_with = "server")]
     pub reusable: bool,
-    /// Namespace of the agent's services, and of --read and --write [default: default]
+    /// Namespace of the services, --read and --write [default: default]
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub namespace: Option<String>,
-    /// A service that the agent may publish, with "*" as a wildcard; can be given more than once [default: all]
+    /// A service that the agent may publish; can be repeated [default: all]
+    ///
+    /// "*" is a wildcard
     #[arg(long, value_name = "PATTERN", conflicts_with = "server")]
     pub service: Vec<String>,
     /// The variables of root and the group holdfast-access on the agent's machine.
     #[command(flatten)]
     pub prefixes: PrefixArgs,
-    /// A policy for root and the group holdfast-access on the agent's machine; can be given more than once
+    /// A policy for root and the group holdfast-access; can be repeated
+    ///
+    /// It applies on the agent's machine, as --role, --read and --write do
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub policy: Vec<String>,
-    /// An ACL role for root and the group holdfast-access on the agent's machine; can be given more than once
+    /// An ACL role for root and the group holdfast-access; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub role: Vec<String>,
-    /// Let local programs without a token use all of Consul's keys and sessions, but no variables
+    /// Let local programs without a token use Consul's keys and sessions
+    ///
+    /// They get no variables
     #[arg(long, conflicts_with = "server")]
     pub consul_keys: bool,
-    /// Revoke each agent once it has been silent for the servers' heartbeat.purge_after
+    /// Revoke each agent once it has been silent for heartbeat.purge_after
     #[arg(long, conflicts_with = "server")]
     pub ephemeral: bool,
     /// Time after which the token is refused [default: 24h]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub ttl: Option<Duration>,
-    /// Address at which the machine reaches the servers, as behind NAT or a load balancer; can be given more than once
-    /// [default: the advertised addresses]
+    /// Address of the servers behind NAT or a load balancer; can be repeated
+    ///
+    /// Without it, the machine uses the advertised addresses
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub fixed_address: Vec<String>,
     /// The subcommand, if no token is to be made.

@@ -104,7 +104,7 @@ Examples:
         /// Namespace of the variables, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
-        /// List only variables that match, for example: Path contains "db"; see holdfast-services(7)
+        /// List only variables that match, for example: Path contains "db"; see "Filters" in holdfast-services(7)
         #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
         filter: String,
         /// Accept the answer of any server, even without a leader; it may be out of date
@@ -251,8 +251,7 @@ client holds the lock, 76 if the lock was lost.
 Examples:
   holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly
   holdfast var lock --once-per 7d --aligned jobs/weekly -- ./report
-  holdfast var lock --wait 10m db/schema -- ./migrate
-  holdfast var lock ls jobs/"
+  holdfast var lock --wait 10m db/schema -- ./migrate"
 )]
 pub(crate) struct LockArgs {
     /// Look at locks instead.
@@ -261,7 +260,7 @@ pub(crate) struct LockArgs {
     /// Namespace of the variable
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
-    /// Time to live of the lock unless renewed
+    /// Lifetime of the lock unless renewed
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = time::parse_duration)]
     pub ttl: Duration,
     /// Delay before an expired lock is free
@@ -277,7 +276,7 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "OFFSET", requires = "once_per", value_parser = time::parse_duration)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "0s")]
     pub aligned: Option<Duration>,
-    /// Name shown as the lock's holder, USER@HOST by default
+    /// Name shown as the holder [default: USER@HOST]
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
     /// Time between TERM and KILL, also for processes that the command leaves behind

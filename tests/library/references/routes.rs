@@ -71,7 +71,12 @@ fn routes(of_consul: bool, table: &str, permission: impl Fn(&[String]) -> String
     let all = http::routes(of_consul);
     let mut lines: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
     for row in rights(table) {
-        let route = all.iter().find(|route| route.pattern == row[1] && route.verbs.contains(&row[0].as_str()));
+        let with_verb = |verb: &str| all.iter().find(|route| route.pattern == row[1] && route.verbs.contains(&verb));
+        let route = with_verb(&row[0]);
+        // Such a row only redirects or refuses.
+        if route.is_none() && with_verb("ANY").is_some() {
+            continue;
+        }
         let (own, shared) = route.unwrap_or_else(|| panic!("no route {row:?}")).parameters.split_first().unwrap();
         let is_common = |name: &&str| OF_ALL.contains(name) || OF_READS[usize::from(of_consul)].contains(name);
         let names = own.iter().copied().chain(shared.concat().into_iter().filter(|name| !is_common(name)));

@@ -45,7 +45,7 @@ fn fields(kind: Kind, object: &Value, line: &Line, indent: &str) -> String {
     let own = |label: &'static str| (label, text(object, label).to_owned());
     let mut pairs = Vec::new();
     if kind == Kind::Token {
-        pairs.extend(["Name", "AccessorID", "SecretID", "Description"].map(own));
+        pairs.extend(["AccessorID", "SecretID", "Description"].map(own));
         pairs.push(("Local", (object["Local"] == true).to_string()));
         pairs.extend(object["AuthMethod"].as_str().map(|method| ("Auth Method", format!("{method} (Namespace: )"))));
         pairs.push(("Create Time", time(text(object, "CreateTime"))));

@@ -11,7 +11,7 @@ use crate::wire::body::operator::{
 use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
 use crate::wire::methods::{
     HoldfastConnections, OperatorRaftGetConfiguration, OperatorRaftRemovePeerByAddress, OperatorRaftRemovePeerById,
-    OperatorTransferLeadershipToPeer, SecretRotate, Takes,
+    OperatorTransferLeadershipToPeer, SecretRotate,
 };
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::has_field;
@@ -79,8 +79,6 @@ pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
     ctx.servers.iter().filter(|server| server.is_member)
 }
 
-impl Takes<RaftPeerRequest> for OperatorRaftRemovePeerById {}
-
 /// Operator.RaftRemovePeerByID. Consul's route may give an address instead.
 pub(in crate::api) fn raft_remove_peer(
     request: &Call<'_, OperatorRaftRemovePeerById>,
@@ -88,7 +86,8 @@ pub(in crate::api) fn raft_remove_peer(
     ctx: &Ctx,
 ) -> HandlerResult {
     let RaftPeerRequest { id, address, write } = arguments(request)?;
-    access(&write.auth_token, state, ctx)?.require_management()?;
+    let resolve = if has_field(request.body, FOR_CONSUL) { consul_access } else { access };
+    resolve(&write.auth_token, state, ctx)?.require_management()?;
     let peer = if id.is_empty() && !address.is_empty() {
         // A replacement may have the address of the dead server, and a repeated call must not remove that.
         let there = members(ctx).filter(|server| server.rpc_addr == address).min_by_key(|server| server.answers());

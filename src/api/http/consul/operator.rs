@@ -6,9 +6,7 @@ use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::router::PlanResult;
 use crate::api::service::catalog::member::CONSUL_VERSION;
 use crate::wire::body::catalog::{FOR_CONSUL, RaftConfigurationRequest};
-use crate::wire::body::operator::{
-    OperatorHealthReply, RaftConfigurationResponse, RaftPeerRequest, RaftServer, ServerHealth,
-};
+use crate::wire::body::operator::{OperatorHealthReply, RaftConfigurationResponse, RaftServer, ServerHealth};
 use crate::wire::json::{go_duration_text, go_time_text};
 use crate::wire::methods::{self, Takes};
 
@@ -55,8 +53,11 @@ impl ConsulRequest<'_> {
         if id.is_empty() == address.is_empty() {
             return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));
         }
-        let arguments = RaftPeerRequest { id, address, write: self.write_with_own_token() };
-        self.call(methods::OperatorRaftRemovePeerById, &arguments, ConsulRendering::Empty)
+        let write = self.write_with_own_token();
+        self.sparse_call(methods::OperatorRaftRemovePeerById, ConsulRendering::Empty, |map| {
+            map.text("Region", &write.region).text("AuthToken", &write.auth_token);
+            map.text("ID", &id).text("Address", &address).flag(FOR_CONSUL, true);
+        })
     }
 
     /// Plans `operator/raft/transfer-leader`. Without an `id`, the leader chooses its successor.

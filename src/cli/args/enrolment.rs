@@ -17,15 +17,17 @@ fn parse_address(text: &str) -> Result<String, String> {
     Host::parse_with_port(text).map(|_| text.to_owned()).ok_or_else(|| not_an_address(text, "the host is wrong"))
 }
 
-/// Checks the prefix of a tree of variables. An empty one is refused, since an unset shell variable would grant all.
+/// Checks the prefix of a tree of variables. An empty part is refused, since `"$TEAM/"` would grant all variables if the
+/// shell's variable were unset.
 fn parse_prefix(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
-    if (1..=PREFIX_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed) {
+    let has_empty_part = text.strip_suffix('/').unwrap_or(text).split('/').any(str::is_empty);
+    if text == "*" || (text.len() <= PREFIX_BYTES_MAX && !has_empty_part && text.bytes().all(is_allowed)) {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "a prefix has 1 to {PREFIX_BYTES_MAX} letters, digits and - _ ~ /, and no wildcard; write app/ for the \
-         variables below app, or / for all"
+        "a prefix has 1 to {PREFIX_BYTES_MAX} letters, digits and - _ ~ /, and no empty part; write app/ for the \
+         variables below app, or '*' alone for all"
     ))
 }
 

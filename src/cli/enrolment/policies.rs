@@ -61,11 +61,24 @@ pub(super) fn of_prefixes(args: &PrefixArgs, namespace: Option<&str>) -> Result<
     }
 }
 
-/// Returns the policy for one tree, which a prefix selects as in `var purge --recursive`.
+/// Returns the policy that `--read-only` also needs beside `--read`, whose block for `namespace` outranks that for `*`.
+/// [`of_prefixes`] must have accepted the namespace.
+pub(super) fn lookups(namespace: Option<&str>) -> AclPolicy {
+    let namespace = namespace.unwrap_or("default");
+    let rules = format!("namespace \"{namespace}\" {{ capabilities = [\"read-job\"] }}\n");
+    AclPolicy {
+        name: format!("look-up-{}", &digest_of(&rules)[..DIGEST_DIGITS]),
+        description: format!("Made for --read-only with --read in the namespace {namespace}"),
+        rules,
+        ..AclPolicy::default()
+    }
+}
+
+/// Returns the policy for one tree, which a prefix selects as in `var purge --recursive`, or for all if that is `*`.
 fn of_prefix((option, capabilities): (&str, &str), namespace: &str, prefix: &str) -> AclPolicy {
-    let root = prefix.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+    let root = prefix.trim_end_matches(['/', '*']).to_owned();
     let below = if root.is_empty() { "*".to_owned() } else { format!("{root}/*") };
-    let patterns = (!prefix.ends_with('/')).then_some(&root).into_iter().chain([&below]);
+    let patterns = (root == prefix).then_some(&root).into_iter().chain([&below]);
     let paths: Vec<String> =
         patterns.map(|pattern| format!("    path \"{pattern}\" {{ capabilities = [{capabilities}] }}\n")).collect();
     let rules = format!("namespace \"{namespace}\" {{\n  variables {{\n{}  }}\n}}\n", paths.concat());
@@ -138,9 +151,9 @@ mod tests {
         for (prefix, patterns) in [
             ("app/", "app/*".to_owned()),
             ("app", "app app/*".to_owned()),
-            ("/app//db", "app/db app/db/*".to_owned()),
+            ("app/db", "app/db app/db/*".to_owned()),
             ("app-db", "app-db app-db/*".to_owned()),
-            ("/", "*".to_owned()),
+            ("*", "*".to_owned()),
             (&*long, format!("{long} {long}/*")),
         ] {
             let AclPolicy { name, rules, .. } = of_prefix(("read", READ), "default", prefix);

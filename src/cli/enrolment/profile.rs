@@ -221,6 +221,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
                 return Err(Failure::in_file(path, "the file exists already; remove it, or choose another --out"));
             }
             let mut wanted = policies::of_prefixes(prefixes, namespace.as_deref())?;
+            if *read_only && !wanted.is_empty() {
+                wanted.push(policies::lookups(namespace.as_deref()));
+            }
             wanted.extend(read_only.then(policies::read_only));
             let file = PrivateFile::create(path)?;
             let request = EnrolRequest {

@@ -40,9 +40,22 @@ fn write_covers_locks_history_and_undo_and_read_only_the_present_values() {
     }
 
     fleet.ok(&words("namespace apply staging"));
-    let staging = fleet.colleague("staging", &words("--write / --namespace staging"));
+    let staging = fleet.colleague("staging", &words("--write * --namespace staging"));
     staging.ok(&words("var put --namespace staging any a=b"));
     staging.holdfast(&words("var get other")).failed(1);
+}
+
+#[test]
+fn read_takes_nothing_away_from_read_only() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    fleet.ok(&words("var put app/db a=b"));
+    fleet.ok(&words("var put other a=b"));
+    let auditor = fleet.colleague("auditor", &words("--read-only --read app/"));
+    for line in ["service list", "var get app/db"] {
+        auditor.ok(&words(line));
+    }
+    assert_eq!(auditor.json(&words("var list")).as_array().unwrap().len(), 2);
+    auditor.holdfast(&words("var get other")).failed(1);
 }
 
 #[test]
@@ -55,6 +68,9 @@ fn a_doubtful_prefix_or_an_edited_policy_grants_nothing() {
     for options in [
         &["--read", ""][..],
         &["--write", "app/*"],
+        &["--write", "/"],
+        &["--write", "/app/"],
+        &["--write", "prod//"],
         &["--read", "a", "--namespace", "a\" {"],
         &["--read", "a", "--admin"],
         &["--write", "a", "--read-only"],

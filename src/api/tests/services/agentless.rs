@@ -352,7 +352,7 @@ fn a_check_moves_between_owners_within_a_request_of_limited_length() {
     world.change_catalog("register", rds(json!({ "Service": { "Service": "b" }, "Checks": moves })));
     assert_eq!(world.shown_on_rds(&["a"]), ["192.0.2.9 passing"]);
     assert_eq!(world.on_rds("b").unwrap().checks.iter().count(), 1);
-    for (count, status) in [(128, 200), (129, 400)] {
+    for (count, status) in [(512, 200), (513, 400)] {
         let body = rds(json!({ "Checks": vec![check("a"); count] }));
         assert_eq!(world.ask_consul_port(&consul_port(), "PUT catalog/register", &body).0, status);
     }

@@ -170,6 +170,9 @@ fn needed(method: &str, argument: &[u8], joint: Option<&str>) -> Option<String> 
         (methods::VariablesTxn::NAME, _) => {
             "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
         }
+        (methods::KvVersion::NAME | methods::KvHistoryErase::NAME, _) => {
+            format!("a management token, or a policy of holdfast's with {permission}; see holdfast-access(7)")
+        }
         _ if method.starts_with("Holdfast.KV") => {
             "a rule in a keys block of consul.namespace for each of its keys; see holdfast-access(7)".to_owned()
         }

@@ -217,13 +217,17 @@ table! {
         pub(crate) dns_udp_answer_limit: usize =
             ("dns.udp_answer_limit", Count(0, ANSWER_LIMIT_MAX), Value("0"), Restart, Agent, "DNSUDPAnswerLimit");
         /// The refresh time in the zone's SOA record.
-        pub(crate) dns_soa_refresh: Duration = ("dns.soa_refresh", SOA_SPAN, Value("\"1h\""), Restart, Agent);
+        pub(crate) dns_soa_refresh: Duration =
+            ("dns.soa_refresh", SOA_SPAN, Value("\"1h\""), Restart, Agent, "DNSSOARefresh");
         /// The retry time in the zone's SOA record.
-        pub(crate) dns_soa_retry: Duration = ("dns.soa_retry", SOA_SPAN, Value("\"10m\""), Restart, Agent);
+        pub(crate) dns_soa_retry: Duration =
+            ("dns.soa_retry", SOA_SPAN, Value("\"10m\""), Restart, Agent, "DNSSOARetry");
         /// The expiry time in the zone's SOA record.
-        pub(crate) dns_soa_expire: Duration = ("dns.soa_expire", SOA_SPAN, Value("\"24h\""), Restart, Agent);
+        pub(crate) dns_soa_expire: Duration =
+            ("dns.soa_expire", SOA_SPAN, Value("\"24h\""), Restart, Agent, "DNSSOAExpire");
         /// How long resolvers may remember that a name does not exist.
-        pub(crate) dns_soa_min_ttl: Duration = ("dns.soa_min_ttl", SOA_SPAN, Value("\"0s\""), Restart, Agent);
+        pub(crate) dns_soa_min_ttl: Duration =
+            ("dns.soa_min_ttl", SOA_SPAN, Value("\"0s\""), Restart, Agent, "DNSSOAMinTTL");
         /// Whether a partial DNS answer over UDP has the truncation flag.
         pub(crate) dns_truncates: bool = ("dns.truncate", Flag, OFF, Restart, Agent, "DNSTruncate");
         /// Whether DNS leaves out the instances that have a warning.

@@ -78,7 +78,7 @@ mod tests {
         }
         let without_host = ["http:g", "http:/.//g", "http:/..//g/", "://a", "//"];
         for reference in
-            without_host.into_iter().chain(["ftp://a/", "http://a:0/", "http://0.0.0.0/", &"g".repeat(2048)])
+            without_host.into_iter().chain(["ftp://a/", "http://a:0/", "http://0.0.0.0/", &"g".repeat(8192)])
         {
             assert!(resolve(reference).is_err(), "{reference}");
         }

@@ -40,7 +40,7 @@ var allowed = []struct {
 	{re(`^txn (\.(LastContact|KnownLeader|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$|headers\.X-Consul)`),
 		func(d difference) bool { return d.isGotAbsent && !strings.Contains(d.request, `"get`) },
 		"A transaction that gets no key answers like one that writes."},
-	{re(`^kv/.* status$`), isOtherRedirect,
+	{re(`^(kv|agent/service)/.* status$`), isOtherRedirect,
 		"An unclean key is read elsewhere only if it exists there. Its PUT gets 307, as in later versions, and its DELETE no redirect."},
 	{re(`^kv/.*\.LockIndex$`), func(d difference) bool { return d.want == json.Number("0") },
 		"A write that takes no lock keeps the LockIndex."},

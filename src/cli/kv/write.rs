@@ -92,7 +92,7 @@ pub(super) fn put(
         }
     }
     if key.contains("//") {
-        hint(context, &format!("{key:?} has a doubled slash, and differs from the key without it"));
+        warn(&format!("{key:?} has a doubled slash, and differs from the key without it"));
     }
     let index = apply(context, KvOperation { value: Bytes(value.unwrap_or_default()), ..op })?;
     if key.starts_with('/') {

@@ -31,10 +31,11 @@ fn a_script_gets_no_guess_from_kv_and_a_warning_only_for_a_miss() {
         assert_eq!(kv(&format!("get {key}")).failed(1), format!("holdfast: there is no key {key:?}\n"));
     }
     assert_eq!(kv("list /app").ok(), "");
+    let doubled = kv("put a//b -");
+    assert!(doubled.out.starts_with("Wrote a//b, ") && doubled.err.contains("doubled slash"), "{doubled:?}");
     kv("put new").failed(2);
     assert!(consul.entry("new").is_null());
     for (line, start) in [
-        ("put a//b -", "Wrote a//b, "),
         ("put lock v", "Wrote lock, "),
         ("delete lock", "Deleted lock, "),
         ("delete --recurse a//", "Deleted the keys under a//, "),

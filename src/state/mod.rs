@@ -437,15 +437,13 @@ impl State {
             Command::CatalogBatch { steps, namespace, permitted } => {
                 self.apply_catalog_batch(at, (steps, service::catalog::Limits::BATCH), namespace, permitted.as_deref())
             }
-            Command::Extended(extended) => match &*extended.0 {
-                Command::CatalogBatch { steps, namespace, permitted } => self.apply_catalog_batch(
-                    at,
-                    (steps, service::catalog::Limits::EXTENDED),
-                    namespace,
-                    permitted.as_deref(),
-                ),
-                other => self.apply_command(at, other),
-            },
+            Command::Extended(extended) => {
+                let Command::CatalogBatch { steps, namespace, permitted } = &*extended.0 else {
+                    return self.apply_command(at, &extended.0);
+                };
+                let limits = service::catalog::Limits::EXTENDED;
+                self.apply_catalog_batch(at, (steps, limits), namespace, permitted.as_deref())
+            }
             Command::CatalogDeregister { removal, permitted } => {
                 self.carry_out(at, self.plan_removal(removal), permitted.as_deref())
             }

@@ -40,7 +40,7 @@ pub(super) fn is_name(name: &str) -> bool {
 
 pub(super) fn is_selected(args: &ConsulAclReadRequest) -> bool {
     let fits = ["", READ_ONLY_POLICY_ID].contains(&&*args.id) && (args.name.is_empty() || is_name(&args.name));
-    args.has_built_in && args.kind == kind::POLICY && fits
+    args.has_built_in && matches!(&*args.kind, kind::POLICY) && fits
 }
 
 /// Whether changes whose links are complete refer to the policy.

@@ -56,9 +56,10 @@ pub(in crate::api) fn write(request: &Call<'_, ConsulAclWrite>, state: &State, c
     let tables = state.consul_acl();
     let write =
         Write { mode, tables, state, ctx, unstored: read_only::unstored(tables).filter(|_| mode != mode::COPY) };
-    write
-        .complete(&mut changes)
-        .map_err(|why| coded(if mode == mode::CLONE && why == NO_TOKEN { 403 } else { 400 }, why))?;
+    if mode == mode::CLONE && changes.tokens.iter().any(|token| write.original(&token.accessor_id).is_none()) {
+        return Err(coded(403, NO_TOKEN));
+    }
+    write.complete(&mut changes).map_err(|why| coded(400, why))?;
     if args.is_strict {
         check_deletions(&changes, tables)?;
     }
@@ -222,6 +223,15 @@ impl Write<'_> {
             .map_err(|why| format!("Invalid Role {}: {why}", role.name))
     }
 
+    /// Returns the token that a clone copies. That of a bootstrap or of Consul's settings is one of holdfast's own.
+    fn original(&self, accessor: &str) -> Option<ConsulToken> {
+        let now = self.ctx.wall.unix_nanos();
+        let known = self.tables.token(accessor).filter(|known| !known.view.is_expired(now));
+        let own = self.state.token(accessor).filter(|it| it.is_management() && !it.is_expired(now));
+        let own = own.map(|own| ConsulToken { secret_id: String::new(), ..in_consuls_form(&own.body) });
+        known.map(|known| shown_token(known, self.tables)).or(own)
+    }
+
     fn complete_token(&self, token: &mut ConsulToken, policies: &BTreeSet<&str>, roles: &BTreeSet<&str>) -> Checked {
         let now = self.ctx.wall.unix_nanos();
         let known = self.tables.token(&token.accessor_id).filter(|known| !known.view.is_expired(now));
@@ -230,11 +240,8 @@ impl Write<'_> {
             (mode::CREATE, _) => self.complete_new_token(token)?,
             (mode::UPDATE, None) => return Err(NO_TOKEN.to_owned()),
             (mode::UPDATE, Some(known)) => self.complete_update(token, &known.body)?,
-            (_, known) => {
-                // The token of a bootstrap or of Consul's settings is one of holdfast's own.
-                let own = self.state.token(&token.accessor_id).filter(|it| it.is_management() && !it.is_expired(now));
-                let own = own.map(|own| ConsulToken { secret_id: String::new(), ..in_consuls_form(&own.body) });
-                let original = known.map(|known| shown_token(known, self.tables)).or(own).ok_or(NO_TOKEN)?;
+            _ => {
+                let original = self.original(&token.accessor_id).ok_or(NO_TOKEN)?;
                 let given = std::mem::take(&mut token.description);
                 let description = if given.is_empty() { original.description.clone() } else { given };
                 *token = ConsulToken { accessor_id: String::new(), description, ..original };

@@ -56,8 +56,10 @@ fn assert_recording_is_read(dir: &str, renewed_at: i64) {
     let lost = handover.apply(("web1", &[], &[]), &mut saved, &mut orders);
     assert_eq!(
         Vec::from_iter(lost.iter().map(|loss| &loss.text)),
-        ["the maintenance of \"filed\" is lost: Unknown service ID \"filed\". Ensure that the service ID is passed, not \
-          the service name."]
+        [
+            "the maintenance of \"filed\" is lost: Unknown service ID \"filed\". Ensure that the service ID is passed, not \
+          the service name."
+        ]
     );
 }
 

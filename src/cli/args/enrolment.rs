@@ -168,7 +168,7 @@ pub(crate) struct JoinTokenArgs {
     /// It applies on the agent's machine, as --role, --read and --write do
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub policy: Vec<String>,
-    /// An ACL role for root and the group holdfast-access; can be repeated
+    /// A role for root and the group holdfast-access; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub role: Vec<String>,
     /// Let local programs without a token use Consul's keys and sessions

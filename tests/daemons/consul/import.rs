@@ -478,7 +478,7 @@ fn no_token_is_allowed_more_than_in_consul_in_silence() {
     mock.set("acl/roles", json!([]));
     assert_eq!(counts(&import(&["--json"]).json(), "tokens"), [0, 1, 1, 1]);
     assert!(reads(1, "a") && !reads(1, "db/a") && !reads(2, "a"));
-    assert_eq!(admin.get("acl/policies").json().as_array().unwrap().len(), 2);
+    assert_eq!(admin.get("acl/policies").json().as_array().unwrap().len(), 3, "with global-read-only");
 
     mock.answer("acl/token/self", 401, "ACL support disabled");
     assert!(import(&[]).failed(1).contains("no longer has any") && reads(0, "a"));

@@ -75,12 +75,12 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/agent/check/deregister/*" [LOCAL] "service:write, or node:write" Small => |ask| ask.deregister_check();
     PUT "/v1/agent/service/maintenance/*" [LOCAL "enable" "reason"] "service:write" Small => |ask| ask.maintain();
     PUT "/v1/agent/service/deregister/*" [LOCAL] "service:write" Small => |ask| ask.deregister_service();
-    GET "/v1/agent/service/*" [LOCAL "hash" "wait"] "filtered" Small => |ask| ask.agent_service();
+    GET "/v1/agent/service/*" [LOCAL "hash" "wait"] "service:read" Small => |ask| ask.agent_service();
     GET "/v1/agent/services" [LOCAL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Services);
     GET "/v1/agent/checks" [LOCAL "filter"] "filtered" Small => |ask| ask.agent_list(Read::Checks);
-    GET "/v1/agent/health/service/name/*" [LOCAL "format"] "filtered" Small, exact
+    GET "/v1/agent/health/service/name/*" [LOCAL "format"] "service:read" Small, exact
         => |ask| ask.agent_health(Read::HealthByName);
-    GET "/v1/agent/health/service/id/*" [LOCAL "format"] "filtered" Small, exact
+    GET "/v1/agent/health/service/id/*" [LOCAL "format"] "service:read" Small, exact
         => |ask| ask.agent_health(Read::HealthById);
     PUT "/v1/agent/maintenance" [LOCAL "enable" "reason"] "node:write" Small => |ask| ask.maintain();
     GET "/v1/agent/self" ["token" "pretty"] "none" Small, exact, at_nomad => |ask| ask.agent_self();

@@ -56,6 +56,7 @@ impl<'a> Provider<'a> {
 }
 
 /// An item of a list.
+#[allow(clippy::large_enum_variant)] // A row borrows its data, and is copied.
 #[derive(Clone, Copy)]
 pub(super) enum Row<'a> {
     /// An instance with its node, in one object.

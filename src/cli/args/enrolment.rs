@@ -140,7 +140,7 @@ pub(crate) struct JoinArgs {
 
 /// Arguments of `holdfast join-token`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(subcommand_negates_reqs = true, group = ArgGroup::new("kind").required(true))]
+#[command(subcommand_negates_reqs = true, disable_help_subcommand = true, group = ArgGroup::new("kind").required(true))]
 #[command(group = ArgGroup::new("trees").args(["read", "write"]).multiple(true).conflicts_with("server"))]
 pub(crate) struct JoinTokenArgs {
     /// Make a token for one server

@@ -27,7 +27,7 @@ pages() {
     else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
     for page in man/*.7.md; do
         grep -q '^```console' "$page" || continue
-        grep -rqF "${page#man/}" tests/package tests/consul/move || fail "no script types the commands of $page"
+        grep -rqF "${page#man/}" tests/{package,runner} tests/consul/move || fail "no script types the commands of $page"
     done
     if has shellcheck; then
         mapfile -t scripts < <(shell_scripts)
@@ -115,5 +115,5 @@ guides() {
     script "$part_limit" tests/package/tour
     script "$part_limit" tests/package/recipes
     if has go; then script "$part_limit" tests/package/examples; else skip 'missing: Go: THE EXAMPLES WERE NOT RUN'; fi
-    for page in holdfast-{http.7.md,access.7.md}; do script "$part_limit" tests/package/recipes "man/$page"; done
+    for page in holdfast-http.7.md holdfast-access.7.md; do script "$part_limit" tests/package/recipes "man/$page"; done
 }

@@ -277,6 +277,7 @@ pub(crate) struct LockArgs {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "0s")]
     pub aligned: Option<Duration>,
     /// Name shown as the holder [default: USER@HOST]
+    #[allow(rustdoc::broken_intra_doc_links)] // The brackets are part of the help.
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
     /// Time between TERM and KILL, also for processes that the command leaves behind

@@ -165,7 +165,7 @@ pub(crate) struct JoinTokenArgs {
     pub prefixes: PrefixArgs,
     /// A policy for root and the group holdfast-access; can be repeated
     ///
-    /// It applies on the agent's machine, as --role, --read and --write do
+    /// The policy applies on the agent's machine, as --role, --read and --write do
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub policy: Vec<String>,
     /// A role for root and the group holdfast-access; can be repeated

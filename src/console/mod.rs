@@ -147,8 +147,8 @@ fn hint_for_call(error: &client::Error) -> Option<&'static str> {
             ErrorKind::TokenTtlTooLong => "see acl.max_token_ttl in holdfastd.toml(5)",
             ErrorKind::AclDisabled => "see acl.enabled in holdfastd.toml(5)",
             ErrorKind::KeyInUse => {
-                "\"holdfast operator keyring rotate --full\" moves variables, their earlier versions and secrets to \
-                 a new key; for a key that is lost, see holdfast-troubleshooting(7)"
+                "\"holdfast operator keyring rotate --full\" moves variables, keys, their earlier versions and secrets \
+                 to a new key; for a key that is lost, see holdfast-troubleshooting(7)"
             }
             ErrorKind::InvalidPath => PATH_RULE,
             ErrorKind::InvalidUuid => {

@@ -110,9 +110,11 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     assert_eq!(web.holdfast(&fleet, &["join", &fleet.token(&["--agent"])]).status, Some(0));
     web.start();
     web.register("again", 200);
-    // The history still has the value that the lost key has encrypted.
+    // The histories still have the values that the lost key has encrypted.
     assert!(fleet.holdfast(&remove).failed(1).contains("earlier versions"));
     fleet.ok(&["var", "history", "--erase", "--recursive", "--yes", "--namespace", "*", "/"]);
+    assert!(fleet.holdfast(&remove).failed(1).contains("earlier versions"));
+    fleet.ok(&["kv", "history", "--erase", "--recursive", "--yes", "/"]);
     assert!(fleet.holdfast(&remove).failed(1).contains("recovery-key --replace"));
     assert_eq!(fleet.holdfast(&["operator", "keyring", "recovery-key", "--replace"]).status, Some(0));
     fleet.ok(&remove);

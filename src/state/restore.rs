@@ -204,7 +204,7 @@ impl State {
         restored.reconcile(self, Restoring { at, is_ahead });
         if let Some(rebuild) = merged {
             let later = std::mem::replace(&mut restored.acl, self.acl.clone());
-            restored.acl.merge(&later, rebuild, index);
+            restored.acl.merge(&later, rebuild, index, self.policy_rewrite());
         }
         // In an entry of its own, the migration would pass for a change that was made after the rebuild.
         if !cluster.is_empty() && restored.has_policies() {

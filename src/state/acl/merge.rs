@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::acl::deletions::{AclObject, Deletions};
 use crate::state::acl::hashes;
+use crate::state::acl::migration::Rewrite;
 use crate::state::acl::tokens::AclTables;
 use crate::state::restore::rebuilds::Rebuild;
 use crate::state::table::Table;
@@ -54,13 +55,13 @@ pub(super) fn other_name(name: &str, id: &str) -> String {
 
 impl AclTables {
     /// Makes the changes of a `later` snapshot, whose rows have been marked with the `index` of its restore.
-    pub(in crate::state) fn merge(&mut self, later: &AclTables, rebuild: &Rebuild, index: Index) {
+    pub(in crate::state) fn merge(&mut self, later: &AclTables, rebuild: &Rebuild, index: Index, rewrite: Rewrite) {
         let deletions = self.deletions.clone();
         let since = Since { rebuild, deletions: &deletions };
         self.deletions.join(&later.deletions);
         let policies = Changes::of(&self.policies, &later.policies, since);
         if later.is_migrated() {
-            self.migrate_policies(index, super::rules::with_key_rules);
+            self.migrate_policies(index, rewrite);
             self.migration = later.migration.clone();
         }
         policies.removed.iter().for_each(|name| _ = self.policies.remove(index, name));

@@ -29,7 +29,7 @@ pub(super) struct Migration {
 }
 
 /// Returns the migrated text of a policy, or `None` if it needs no change.
-type Rewrite = fn(&Rules) -> Option<String>;
+pub(in crate::state) type Rewrite = fn(&Rules) -> Option<String>;
 
 impl Policy {
     /// Returns this policy with the `keys` block that keeps its meaning, or `None` if it needs none.
@@ -58,9 +58,10 @@ impl AclTables {
         changed(self.keys_of_all_tokens(), events)
     }
 
-    /// Returns a policy of the `source` tables in the form in which it has the same meaning in these.
-    pub(super) fn adopted(&self, source: &AclTables, policy: &Arc<Policy>, index: Index) -> Arc<Policy> {
-        let migrated = (self.is_migrated() && !source.is_migrated()).then(|| policy.migrated(index, with_key_rules));
+    /// Returns a policy of the `source` state in the form in which it has the same meaning in these tables.
+    pub(super) fn adopted(&self, source: &State, policy: &Arc<Policy>, index: Index) -> Arc<Policy> {
+        let is_older = self.is_migrated() && source.variables_cover_keys();
+        let migrated = is_older.then(|| policy.migrated(index, source.policy_rewrite()));
         migrated.flatten().unwrap_or_else(|| Arc::clone(policy))
     }
 }

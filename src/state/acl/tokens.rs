@@ -122,11 +122,11 @@ impl AclTables {
         self.tokens.remove(index, accessor_id)
     }
 
-    /// Makes these tokens of a restored snapshot the same as in the `current` tables, and adds those of their policies
+    /// Makes these tokens of a restored snapshot the same as in the `current` state, and adds those of their policies
     /// and of `policies` that the snapshot lacks. A cluster whose ACLs are bootstrapped stays so.
     pub(in crate::state) fn carry_over<'a>(
         &mut self,
-        current: &'a AclTables,
+        current: &'a State,
         index: Index,
         accessor_ids: impl Iterator<Item = &'a String>,
         policies: impl Iterator<Item = &'a String>,
@@ -134,31 +134,31 @@ impl AclTables {
         let mut names: Vec<&String> = policies.collect();
         for accessor_id in accessor_ids {
             self.remove_token(index, accessor_id);
-            if let Some(token) = current.tokens.row(accessor_id) {
+            if let Some(token) = current.acl.tokens.row(accessor_id) {
                 names.extend(token.body.policies.iter().flatten());
                 self.put_token(index, Arc::clone(token));
             }
         }
         self.add_missing(current, index, names, std::iter::empty());
-        self.bootstrap_index = self.bootstrap_index.max(current.bootstrap_index);
+        self.bootstrap_index = self.bootstrap_index.max(current.acl.bootstrap_index);
     }
 
-    /// Adds those of these policies and roles of the `current` tables that a restored snapshot lacks, and the policies
+    /// Adds those of these policies and roles of the `current` state that a restored snapshot lacks, and the policies
     /// of the added roles.
     pub(in crate::state) fn add_missing<'a>(
         &mut self,
-        current: &'a AclTables,
+        current: &'a State,
         index: Index,
         mut policies: Vec<&'a String>,
         role_ids: impl Iterator<Item = &'a String>,
     ) {
-        for role in role_ids.filter_map(|id| current.roles.row(id)) {
+        for role in role_ids.filter_map(|id| current.acl.roles.row(id)) {
             if self.roles.row(&role.id).is_none() {
                 policies.extend(role.policies.iter().flatten().map(|link| &link.name));
                 self.add_role(index, role);
             }
         }
-        for policy in policies.into_iter().filter_map(|name| current.policies.row(name)) {
+        for policy in policies.into_iter().filter_map(|name| current.acl.policies.row(name)) {
             if self.policies.row(&policy.body.name).is_none() {
                 self.put_policy(index, self.adopted(current, policy, index));
             }

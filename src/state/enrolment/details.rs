@@ -159,5 +159,5 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
     let profiles = current.enrolments().filter(|row| row.is_machine_profile());
     let links = profiles.filter_map(|row| current.token(&row.accessor_id)?.body.roles.as_ref()).flatten();
     let roles = grants().flat_map(|grant| &grant.roles).chain(links.map(|link| &link.id));
-    restored.acl.add_missing(&current.acl, index, grants().flat_map(|grant| &grant.policies).collect(), roles);
+    restored.acl.add_missing(current, index, grants().flat_map(|grant| &grant.policies).collect(), roles);
 }

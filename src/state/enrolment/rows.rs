@@ -77,7 +77,7 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
     let saved = std::mem::replace(&mut restored.enrolments, current.enrolments.clone());
     let accessors = saved.rows.rows().map(Arc::as_ref).chain(current.enrolments()).map(|row| &row.accessor_id);
     let policies = current.join_tokens().map(|token| &token.policy);
-    restored.acl.carry_over(&current.acl, index, accessors, policies);
+    restored.acl.carry_over(current, index, accessors, policies);
     restored.match_copies(current);
 }
 

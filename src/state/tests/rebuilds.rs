@@ -83,6 +83,19 @@ fn later_snapshots_bring_their_changes_except_where_the_rebuilt_cluster_has_made
 }
 
 #[test]
+fn a_migration_that_a_later_snapshot_brings_grants_no_history_of_keys() {
+    let mut lost = World::of([tokens(&["first"])]);
+    let mut new = rebuilt_from(&lost.state);
+    let rules = r#"namespace "default" { variables { path "app/*" { capabilities = ["history"] } } }"#;
+    new.write_all([policy("own", rules), Command::KvHistoryTrim { bytes_max: 1 << 20 }]);
+    assert!(new.state.variables_cover_keys());
+    lost.apply(Command::AclMigratePolicies);
+    new.restore_scoped(&lost.state, Scope::DataAndLaterAcls, LOST);
+    let migrated = &new.state.policies_from("").next().unwrap().body.rules;
+    assert!(migrated.contains("keys {") && migrated.matches("history").count() == 1, "{migrated}");
+}
+
+#[test]
 fn objects_that_were_made_again_and_deleted_do_not_return() {
     let of_consul = |id: &str| {
         let (accessor_id, secret_id) = (format!("consul-{id}"), "of Consul".to_owned());

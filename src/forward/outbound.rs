@@ -165,15 +165,17 @@ struct Call<P> {
     stage: Stage,
     /// [`OutboundRequest::waits`].
     waits: bool,
+    /// The time at which the call was sent, or else made.
+    since: Instant,
     /// Bytes of the answer that had arrived at the last [`Outbound::answer_has_grown`].
     answer_bytes: usize,
     deadline: Option<Deadline>,
 }
 
 impl<P> Call<P> {
-    fn new(purpose: P, to: Arc<str>, stage: Stage) -> Call<P> {
+    fn new(since: Instant, purpose: P, to: Arc<str>, stage: Stage) -> Call<P> {
         let waits = matches!(&stage, Stage::Waiting(request) if request.waits);
-        Call { purpose, to, stage, waits, answer_bytes: 0, deadline: None }
+        Call { purpose, to, stage, waits, since, answer_bytes: 0, deadline: None }
     }
 }
 
@@ -239,7 +241,7 @@ impl<P: Clone> Outbound<P> {
             }
         }
         let waits = request.waits && self.wait_limits.conns > 0;
-        let call = Call::new(purpose, Arc::clone(to), Stage::Waiting(request));
+        let call = Call::new(now, purpose, Arc::clone(to), Stage::Waiting(request));
         if waits {
             self.enqueue(now, conns, ticket, call);
         } else {
@@ -260,7 +262,7 @@ impl<P: Clone> Outbound<P> {
         let stream = conns.work(conn, |c| c.call(now, method, body))?.ok()?;
         self.last.0 += 1;
         self.by_stream.insert((conn, stream), self.last);
-        self.calls.insert(self.last, Call::new(purpose, "".into(), Stage::Sent((conn, stream))));
+        self.calls.insert(self.last, Call::new(now, purpose, "".into(), Stage::Sent((conn, stream))));
         Some(self.last)
     }
 
@@ -308,7 +310,7 @@ impl<P: Clone> Outbound<P> {
         }
         self.pool.began(now, &call.to, at.0);
         self.outputs.push_back(Output::Sent(ticket, call.purpose.clone()));
-        call.stage = Stage::Sent(at);
+        (call.stage, call.since) = (Stage::Sent(at), now);
         self.by_stream.insert(at, ticket);
         self.calls.insert(ticket, call);
     }
@@ -594,9 +596,10 @@ impl<P: Clone> Outbound<P> {
         })
     }
 
-    /// Returns the purpose of each call in flight, oldest first, and whether its request [waits](OutboundRequest::waits).
-    pub(crate) fn purposes(&self) -> impl Iterator<Item = (&P, bool)> {
-        self.calls.values().map(|call| (&call.purpose, call.waits))
+    /// Returns the purpose and address of each call in flight, oldest first, the time at which it was sent or else made,
+    /// and whether its request [waits](OutboundRequest::waits).
+    pub(crate) fn purposes(&self) -> impl Iterator<Item = (&P, &Arc<str>, Instant, bool)> {
+        self.calls.values().map(|call| (&call.purpose, &call.to, call.since, call.waits))
     }
 
     /// Returns the number of pooled connections, and the number of those that are idle.

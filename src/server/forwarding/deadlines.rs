@@ -27,10 +27,15 @@ const CHECK_PAUSE: Duration = Duration::from_millis(25);
 impl Forwarding {
     /// Ends the calls and streams whose deadlines have passed, and asks for the next check.
     pub(super) fn enforce_deadlines(&mut self, cx: &mut ServerContext<'_>) {
-        if self.leaderless_since.is_none() && !self.servers.reachability.has_silent() {
+        let reachability = &self.servers.reachability;
+        let concerned = if self.leaderless_since.is_some() || reachability.are_all_silent() {
+            cx.calls.ids().collect()
+        } else if reachability.has_silent() {
+            self.forwarded_to(|to| reachability.is_silent(to))
+        } else {
             return;
-        }
-        for id in cx.calls.ids() {
+        };
+        for id in concerned {
             let Some(deadline) = self.deadline_of(cx, id) else { continue };
             // The end of a call may release others that have waited for it, so it needs another check too.
             self.check_by(deadline.clamp(cx.now + CHECK_PAUSE, cx.now + 2 * LATE));
@@ -46,10 +51,8 @@ impl Forwarding {
     /// Returns the deadline of a call, if it waits for something that is known to be missing.
     fn deadline_of(&self, cx: &mut ServerContext<'_>, id: CallId) -> Option<Instant> {
         let (active, reachability) = (cx.calls.active(id)?, &self.servers.reachability);
-        let (silent_since, received_at) = match active.step() {
-            Step::Forwarded(call) => {
-                (reachability.silent_since(&call.to), self.outbound.received_at(&cx.conns.table, call.ticket))
-            }
+        let (silent_since, ticket) = match active.step() {
+            Step::Forwarded(call) => (reachability.silent_since(&call.to), Some(call.ticket)),
             Step::Held { .. } | Step::Sharing { .. } | Step::Proposing(_) => (reachability.all_silent_since(), None),
             _ => return None,
         };
@@ -58,6 +61,7 @@ impl Forwarding {
         let leaderless_since = self.leaderless_since.filter(|_| !is_query && active.needs_own_leader(cx.settings));
         let known_since = silent_since.into_iter().chain(leaderless_since).min()?;
         let accepts_silence = active.accepts_old_result || !needs_leader(active.query.method.access, &active.fields);
+        let received_at = ticket.and_then(|ticket| self.outbound.received_at(&cx.conns.table, ticket));
         let postponed = received_at.max(active.until.filter(|_| accepts_silence)).unwrap_or_default();
         Some(known_since.max(active.since).max(postponed) + timeout_of(active, cx.settings).max(LOSS_MIN))
     }

@@ -55,14 +55,9 @@ impl Forwarding {
         let (now, mut pause) = (cx.now, QUIET / 2);
         // Each server, with the time after which it must have answered a probe.
         let mut awaited: BTreeMap<&Arc<str>, Option<Instant>> = BTreeMap::new();
-        for (purpose, to, _) in self.outbound.under_way() {
+        for (purpose, to, since, waits) in self.outbound.purposes() {
             let (since, may_wait) = match purpose {
-                Purpose::Call(id) => {
-                    let Some(active) = cx.calls.active(*id) else { continue };
-                    let may_wait = active.may_wait();
-                    let Some(forwarded) = active.forwarded_mut() else { continue };
-                    (forwarded.since, may_wait)
-                }
+                Purpose::Call(_) => (since, waits),
                 Purpose::Stream(_) => (Instant::ZERO, false),
                 _ => continue,
             };

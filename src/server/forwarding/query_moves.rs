@@ -171,7 +171,7 @@ impl Forwarding {
     pub(in crate::server) fn begin_rerouting(&mut self) -> Vec<CallId> {
         let (mut at_once, mut waiting) = (Vec::new(), 0);
         self.queries.unrouted.clear();
-        for (purpose, waits) in self.outbound.purposes() {
+        for (purpose, .., waits) in self.outbound.purposes() {
             let Purpose::Call(id) = purpose else { continue };
             waiting += usize::from(waits);
             if waits && waiting > REROUTED_AT_ONCE {

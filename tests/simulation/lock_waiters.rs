@@ -14,7 +14,10 @@ fn all_is_well_with_waiters_at_changing_leaders() {
 #[test]
 #[ignore = "needs an optimized build"]
 fn a_killed_leader_that_leads_again_gets_the_order_back() {
-    try_all(1_799_531_945_024..1_799_531_945_025, Options::with_lock_waiters, run_briefly, |_| {});
+    // In the second, it leads before it has linked to the others. In the third, it links before it is ready to lead.
+    for seed in [1_799_531_945_024, 1_799_547_647_000, 1_799_547_647_126] {
+        try_all(seed..seed + 1, Options::with_lock_waiters, run_briefly, |_| {});
+    }
 }
 
 #[test]

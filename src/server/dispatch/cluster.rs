@@ -31,9 +31,7 @@ impl Server {
                 self.forwarding.outbound.end_backoff(&address);
                 self.lock_queue.order.resend();
             }
-            PeerEvent::LockWaiters(term, waiters) => {
-                self.lock_queue.order.on_list(term, self.leader.known.term.0, waiters)
-            }
+            PeerEvent::LockWaiters(term, waiters) => self.lock_queue.on_list(context!(self, now), term, waiters),
             PeerEvent::Regions(regions) => self.learn_regions(&regions),
             PeerEvent::Waits(text) => {
                 self.health.observations.waits_for.clone_from(&text);
@@ -156,7 +154,7 @@ impl Server {
         if news.begins {
             let term = self.leader.known.term;
             self.outputs.log(Level::Info, format!("cluster leadership acquired: term={term}"));
-            self.lock_queue.order.begin(now, term.0);
+            self.lock_queue.order.begin(now, term.0, self.settings.shares_log && !self.peers.is_alone());
             self.begin_to_lead(now);
         } else if news.is_about_self && !view.is_self {
             self.outputs.log(Level::Info, "cluster leadership lost".to_owned());

@@ -100,13 +100,9 @@ impl Server {
         let Some(waiters) = self.lock_queue.order.take_list(now).filter(|_| !self.shutdown.is_draining()) else {
             return;
         };
-        if self.leader.known.is_self {
-            let term = self.leader.known.term.0;
-            self.peers.send_lock_waiters(context!(self, now), term, waiters);
-        } else if !waiters.is_empty() {
-            // A leader that has restarted may lead again. Only a server without a list takes one of term 0.
-            self.peers.send_lock_waiters(context!(self, now), 0, waiters);
-        }
+        // A leader that has restarted may lead again. Only a server without a list takes one of term 0.
+        let term = self.lock_queue.order.own_term(&self.leader.known).unwrap_or(0);
+        self.peers.send_lock_waiters(context!(self, now), term, waiters);
     }
 
     /// Tells the queries and subscribers that wait at a skipped index. They have seen writes that are lost.

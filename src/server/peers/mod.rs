@@ -380,7 +380,7 @@ impl Peers {
                     }
                 }
                 RaftFrame::LockWaiters { term, waiters } => {
-                    if self.is_member(replica) && !cx.leader.known.is_self {
+                    if self.is_member(replica) {
                         self.news.push_back(PeerEvent::LockWaiters(term, waiters));
                     }
                 }

@@ -6,6 +6,9 @@
 //! The list also has the waiters whose calls have just ended. A relay that learns of an election before the leader does
 //! takes its calls back, and the leader cannot tell that from callers that have gone.
 //!
+//! A server that has restarted gets the list from the others when it links to them. With a database, it may lead before
+//! that. It then keeps all free locks from waiting callers until a list has arrived.
+//!
 //! **Invariant:** only a leader assigns places. No caller says anything about its own, so none can claim a better one.
 
 use std::collections::BTreeMap;
@@ -16,6 +19,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::consensus::Leadership;
 use crate::server::tables::calls::{ActiveCall, LockKey};
 use crate::wire::patch::text_at;
 use crate::wire::raft::LockWaiter;
@@ -65,6 +69,8 @@ pub(in crate::server) struct LockOrder {
     /// The term of the leader that has assigned the places.
     term: u64,
     awaited_until: Option<Instant>,
+    /// Whether this process has had a list, or has stopped waiting for one.
+    is_informed: bool,
     /// The arrival of the last new waiter, and the number of those before it with the same time.
     last_arrival: (Instant, u64),
     /// Whether the other servers lack the current list.
@@ -99,18 +105,31 @@ impl LockOrder {
         self.awaited_until.into_iter().chain(self.list_due_at()).min()
     }
 
+    /// Returns the term in which this server assigns places. It assigns none until it is ready to lead.
+    pub(in crate::server) fn own_term(&self, known: &Leadership) -> Option<u64> {
+        (known.is_self && known.term.0 == self.term).then_some(self.term)
+    }
+
+    /// Whether this server leads, and does not know yet who has waited before.
+    pub(super) fn awaits_list(&self) -> bool {
+        !self.is_informed && self.awaited_until.is_some()
+    }
+
     fn list_due_at(&self) -> Option<Instant> {
+        if self.awaits_list() {
+            return None;
+        }
         if self.is_unsent { Some(self.paused_until) } else { self.outdated_at.map(|at| at.max(self.paused_until)) }
     }
 
-    /// Whether no lock has a place.
+    /// Whether no lock can have a place.
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.places.is_empty() && !self.awaits_list()
     }
 
-    /// Whether any waiter has a place at the lock of this one.
+    /// Whether any waiter may have a place at the lock of this one.
     pub(super) fn is_contended(&self, waiter: LockWaiter) -> bool {
-        self.places.range(waiters_of(waiter.lock)).next().is_some()
+        self.awaits_list() || self.places.range(waiters_of(waiter.lock)).next().is_some()
     }
 
     /// Returns the time from which a waiter counts as waiting: that of its place, or else just when it has `arrived`.
@@ -127,8 +146,13 @@ impl LockOrder {
     pub(super) fn awaits_earlier(&self, id: CallId, since: Instant) -> bool {
         self.awaited_until.and(self.by_call.get(&id)).is_some_and(|waiter| {
             let mut places = self.places.range(waiters_of(waiter.lock));
-            places.any(|(_, place)| place.presence == Presence::Awaited && place.since < since)
+            self.awaits_list() || places.any(|(_, place)| place.presence == Presence::Awaited && place.since < since)
         })
+    }
+
+    /// Returns the time from which a queued call counts as waiting, if it has a place.
+    pub(super) fn since_of(&self, id: CallId) -> Option<Instant> {
+        Some(self.places.get(self.by_call.get(&id)?)?.since)
     }
 
     /// Records that a call is in its lock's queue.
@@ -171,9 +195,11 @@ impl LockOrder {
         }
     }
 
-    /// Begins a leadership, in which the waiters of the previous one are awaited for a while.
-    pub(in crate::server) fn begin(&mut self, now: Instant, term: u64) {
-        let is_awaited = self.places.values().any(|place| place.presence == Presence::Awaited);
+    /// Begins a leadership, in which the waiters of the previous one are awaited for a while. So is their list, if this
+    /// process has had none and one `may_follow`.
+    pub(in crate::server) fn begin(&mut self, now: Instant, term: u64, may_follow: bool) {
+        self.is_informed |= !may_follow;
+        let is_awaited = !self.is_informed || self.places.values().any(|place| place.presence == Presence::Awaited);
         (self.term, self.awaited_until, self.is_unsent) = (term, is_awaited.then_some(now + AWAITED_FOR), is_awaited);
     }
 
@@ -188,11 +214,18 @@ impl LockOrder {
     /// Replaces the places with a leader's list, unless that is older. `current` is the term that this server is in,
     /// which is lower than before only if the database was replaced.
     pub(in crate::server) fn on_list(&mut self, term: u64, current: u64, waiters: Vec<LockWaiter>) {
-        if term >= self.term || term == current {
-            let place = |nth| Place { since: Instant::from_nanos(nth), presence: Presence::Awaited };
-            let places = waiters.into_iter().take(PLACES_MAX).zip((0..).map(place)).collect();
-            *self = LockOrder { places, term, ..LockOrder::default() };
+        if (term >= self.term || term == current) && (term > 0 || self.places.is_empty()) {
+            *self = LockOrder { term, ..LockOrder::default() };
+            self.put_first(waiters);
         }
+    }
+
+    /// Gives the waiters of a list the first places.
+    pub(super) fn put_first(&mut self, waiters: Vec<LockWaiter>) {
+        for (waiter, since) in waiters.into_iter().take(PLACES_MAX).zip((0..).map(Instant::from_nanos)) {
+            self.places.entry(waiter).or_insert(Place { since, presence: Presence::Awaited }).since = since;
+        }
+        self.is_informed = true;
     }
 
     /// Has the list sent again, for a server that may lack it.
@@ -212,7 +245,7 @@ impl LockOrder {
         }
         let awaited = self.places.values_mut().filter(|place| place.presence == Presence::Awaited);
         awaited.for_each(|place| place.presence = Presence::Left(now + KEPT_FOR));
-        self.is_unsent = true;
+        (self.is_unsent, self.is_informed) = (true, true);
         true
     }
 

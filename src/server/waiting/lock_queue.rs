@@ -28,6 +28,7 @@ use crate::wire::class::with_status;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
+use crate::wire::raft::LockWaiter;
 
 /// Maximum number of callers that wait for locks, in total.
 pub(crate) const MAX_LOCK_WAITERS: usize = 10_000;
@@ -357,6 +358,20 @@ impl LockQueue {
             self.run_turn(cx, repeat, false);
         }
         self.advance_queue(cx, &turn.lock);
+    }
+
+    /// Handles another server's list of the waiters. A leader takes only the one that it has been waiting for.
+    pub(in crate::server) fn on_list(&mut self, cx: &mut ServerContext<'_>, term: u64, waiters: Vec<LockWaiter>) {
+        if self.order.own_term(&cx.leader.known).is_none() {
+            self.order.on_list(term, cx.leader.known.term.0, waiters);
+        } else if self.order.awaits_list() {
+            self.order.put_first(waiters);
+            for queue in self.queues.values_mut() {
+                queue.iter_mut().for_each(|(since, id)| *since = self.order.since_of(*id).unwrap_or(*since));
+                queue.make_contiguous().sort_by_key(|(since, _)| *since);
+            }
+            self.advance_queues(cx, &[], true);
+        }
     }
 
     /// Empties the queues at the end of a leadership, and routes their calls to the next leader.

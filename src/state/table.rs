@@ -98,6 +98,13 @@ impl<T> Table<T> {
         Some(removed)
     }
 
+    /// Removes a row that has just been read from this table, which saves a search.
+    pub(in crate::state) fn remove_row(&mut self, index: Index, key: &str, row: &T) {
+        self.rows.remove_present(key);
+        self.weight -= self.weigh.map_or(0, |weigh| weigh(row));
+        self.touch(index);
+    }
+
     /// Records a change at `index`.
     pub(crate) fn touch(&mut self, index: Index) {
         self.index = self.index.max(index);

@@ -155,13 +155,19 @@ impl Kv {
 
     /// Removes a key. Returns its row, if it existed.
     fn remove(&mut self, index: Index, key: &str) -> Option<Arc<KvRow>> {
-        let old = self.keys.remove(index, key)?;
+        let old = Arc::clone(self.keys.row(key)?);
+        self.remove_row(index, &old);
+        self.tombstones.add(&old.key, index);
+        Some(old)
+    }
+
+    /// Removes a key that exists, and leaves no tombstone.
+    fn remove_row(&mut self, index: Index, old: &KvRow) {
+        self.keys.remove_row(index, &old.key, old);
         self.usage -= old.usage();
         self.key_uses.replace(old.encrypted.as_ref(), None);
         self.change_holder(&old.key, old.session.as_ref(), None);
         self.deleted = index;
-        self.tombstones.add(&old.key, index);
-        Some(old)
     }
 
     fn change_holder(&mut self, key: &Arc<str>, old: Option<&Arc<str>>, new: Option<&Arc<str>>) {

@@ -70,15 +70,16 @@ impl Tombstones {
         }
     }
 
-    /// Records a deletion, if tombstones are kept.
-    pub(super) fn add(&mut self, key: &Arc<str>, index: Index) {
+    /// Records a deletion. Returns `false` if no tombstones are kept, or if the floor of the key's folder covers it.
+    pub(super) fn add(&mut self, key: &Arc<str>, index: Index) -> bool {
         if self.since == Index(0) || self.floor_of(key) >= index {
-            return;
+            return false;
         }
         self.put(key, index);
         while self.bytes > BYTES_MAX {
             self.fold_older_half();
         }
+        true
     }
 
     fn fold_older_half(&mut self) {

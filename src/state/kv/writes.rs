@@ -200,8 +200,13 @@ impl Kv {
             let text = format!("a key under {:?} was created during the check of permissions: try again", op.key);
             return Err(Failure::Error(text));
         }
+        // From the end, no entry of the table moves. The order of the tombstones decides which of them are folded.
+        rows.iter().rev().for_each(|row| self.remove_row(at.index, row));
         for row in &rows {
-            self.remove(at.index, &row.key);
+            // Keys in one top-level folder need no more tombstones once its floor has risen.
+            if !self.tombstones.add(&row.key, at.index) && op.key.contains('/') {
+                break;
+            }
         }
         if rows.len() > NAMED_DELETIONS_MAX {
             applied.touched.keys.push(WatchKey::all_kv());

@@ -119,12 +119,17 @@ impl<T> Tree<T> {
     pub(super) fn remove(&mut self, key: &str) -> Option<Arc<T>> {
         // A key that is absent must not make the tree copy shared nodes.
         let removed = Arc::clone(self.get(key)?.1);
+        self.remove_present(key);
+        Some(removed)
+    }
+
+    /// Removes a row that exists.
+    pub(super) fn remove_present(&mut self, key: &str) {
         Arc::make_mut(&mut self.root).remove(key.as_bytes());
         self.len -= 1;
         if let [Slot::Child(only)] = self.root.slots.as_slice() {
             self.root = Arc::clone(only);
         }
-        Some(removed)
     }
 
     /// Returns all rows in key order.

@@ -36,7 +36,7 @@ use crate::wire::msgpack::{Bytes, Fields, Msg};
 use crate::wire::patch::has_field;
 use crate::wire_structs;
 
-use self::scope::{Items, Plain, Scope};
+use self::scope::{Items, Plain, Scope, completed};
 
 /// Maximum number of item names that a reply has for one version.
 const NAMES_MAX: usize = 64;
@@ -76,7 +76,8 @@ pub(in crate::api) fn list<M>(request: &Call<'_, M>, state: &State, ctx: &Ctx) -
 where
     M: RpcMethod<Request = HistoryRequest, Reply = HistoryResponse>,
 {
-    let (args, state) = (request.arguments()?, state.with_all_versions());
+    let args = request.arguments()?;
+    let state = completed::<M>(&args.query.auth_token, state, ctx)?;
     let scope = Scope::of::<M>((&args.query.auth_token, &args.query.namespace), &state, ctx)?;
     let path = args.path.as_str();
     scope.access.require(scope.allows(path, VarCapability::Read))?;
@@ -161,7 +162,8 @@ fn read<M: RpcMethod<Request = VersionRequest>>(
     answer: impl FnOnce(&Scope<'_>, &str, Option<&Version>, QueryMeta) -> HandlerResult,
 ) -> HandlerResult {
     let args = request.arguments()?;
-    let scope = Scope::of::<M>((&args.query.auth_token, &args.query.namespace), state, ctx)?;
+    let state = completed::<M>(&args.query.auth_token, state, ctx)?;
+    let scope = Scope::of::<M>((&args.query.auth_token, &args.query.namespace), &state, ctx)?;
     scope.access.require(scope.allows(&args.path, VarCapability::History))?;
     let keys = || scope.watched(&args.path, false);
     blocking(request, ctx, &args.query, scope.reply_index(), keys, |meta| {
@@ -200,7 +202,7 @@ pub(in crate::api) fn read_variable(
 
 /// Holdfast.KVVersion: the key as a version left it.
 pub(in crate::api) fn read_key(request: &Call<'_, methods::KvVersion>, state: &State, ctx: &Ctx) -> HandlerResult {
-    read(request, (&state.with_all_versions(), ctx), |scope, key, version, meta| {
+    read(request, (state, ctx), |scope, key, version, meta| {
         let mut entries = Vec::new();
         if let Some(version) = version
             && let Some(stored) = scope.value_of(key, version)
@@ -217,7 +219,8 @@ pub(in crate::api) fn list_deleted<M>(request: &Call<'_, M>, state: &State, ctx:
 where
     M: RpcMethod<Request = GenericRequest, Reply = DeletedListResponse>,
 {
-    let (args, state) = (request.arguments()?, state.with_all_versions());
+    let args = request.arguments()?;
+    let state = completed::<M>(&args.query.auth_token, state, ctx)?;
     let query = &args.query;
     let scope = Scope::of::<M>((&query.auth_token, &query.namespace), &state, ctx)?;
     let filter = page::filter(query, ctx)?;

@@ -1,5 +1,6 @@
 //! The differences between variables and keys that the methods of their histories meet: permissions, names and values.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::api::Ctx;
@@ -31,6 +32,22 @@ pub(super) struct Scope<'a> {
     pub(super) namespace: &'a str,
     pub(super) access: Authorization,
     pub(super) ctx: &'a Ctx,
+}
+
+/// Returns the state with all the versions that a caller of `M` may see. Completing them may take long, so no caller
+/// without a permission on keys causes that.
+pub(super) fn completed<'a, M: RpcMethod>(
+    token: &str,
+    state: &'a State,
+    ctx: &Ctx,
+) -> Result<Cow<'a, State>, HandlerError> {
+    if !Row::of(M::NAME).of_consul {
+        return Ok(Cow::Borrowed(state));
+    }
+    let (acl, namespace) = (&consul_access(token, state, ctx)?.acl, &ctx.server.consul_namespace);
+    let may_see = |capability| acl.allows_keys_under(namespace, "", capability) != Some(false);
+    let sees_some = [VarCapability::Read, VarCapability::History, VarCapability::Destroy].into_iter().any(may_see);
+    Ok(if sees_some { state.with_all_versions() } else { Cow::Borrowed(state) })
 }
 
 impl<'a> Scope<'a> {

@@ -19,7 +19,7 @@ use crate::wire::body::var::history::{
 use crate::wire::methods::RpcMethod;
 use crate::wire::msgpack::Bytes;
 
-use super::scope::{Plain, Scope};
+use super::scope::{Plain, Scope, completed};
 
 /// The item in which `var lock --once` records a job's last run. Bringing back an earlier one would repeat the job.
 pub(crate) const LAST_RUN_ITEM: &str = "holdfast_last_run";
@@ -184,7 +184,8 @@ pub(in crate::api) fn past<M>(request: &Call<'_, M>, state: &State, ctx: &Ctx) -
 where
     M: RpcMethod<Request = PastRequest, Reply = PastResponse>,
 {
-    let (args, state) = (request.arguments()?, state.with_all_versions());
+    let args = request.arguments()?;
+    let state = completed::<M>(&args.query.auth_token, state, ctx)?;
     let scope = Scope::of::<M>((&args.query.auth_token, &args.query.namespace), &state, ctx)?;
     let tree = Tree::of(&scope, &args.query.prefix)?;
     let reads_some = scope.allows_under(tree.prefix, VarCapability::Read) != Some(false);
@@ -217,7 +218,8 @@ pub(in crate::api) fn stat<M>(request: &Call<'_, M>, state: &State, ctx: &Ctx) -
 where
     M: RpcMethod<Request = GenericRequest, Reply = HistoryStatResponse>,
 {
-    let (args, state) = (request.arguments()?, state.with_all_versions());
+    let args = request.arguments()?;
+    let state = completed::<M>(&args.query.auth_token, state, ctx)?;
     let scope = Scope::of::<M>((&args.query.auth_token, &args.query.namespace), &state, ctx)?;
     let tree = Tree::of(&scope, &args.query.prefix)?;
     let earlier = tree.versions(VarCapability::History).filter(|version| version.content != Content::Current);

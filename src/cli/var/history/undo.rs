@@ -93,6 +93,9 @@ impl<'a> Undo<'a> {
         (value["version"], value["written"]) = ((*version).into(), written.is_some().into());
         value["removed"] = (*removes).into();
         details(&mut value, &mut text);
+        if written.is_none() && *removes && !self.is_of_last_change {
+            text += &format!("\nVersion {version} is a deletion. To take the last one back, leave out --version");
+        }
         let is_restore = history.versions.first().is_some_and(|last| last.author == RESTORE_AUTHOR);
         if self.is_of_last_change && written.is_some() && is_restore {
             text += "\nThe change that this has reverted was made by the restore of a snapshot";

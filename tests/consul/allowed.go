@@ -35,11 +35,8 @@ var allowed = []struct {
 		"The node's address takes the place of an instance's empty one."},
 	{re(` status$`), isOtherRefusal,
 		"A caller's mistake gets 400 or 404, where 500 would tell it to try again, and a denial always gets 403."},
-	{re(`^(catalog/register|acl/.*|txn) status$`), isMeaninglessWrite,
-		"A new node needs an address, a write of ACLs must not name another datacenter, and check-session needs a session."},
-	{re(`^txn (\.(LastContact|KnownLeader|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$|headers\.X-Consul)`),
-		func(d difference) bool { return d.isGotAbsent && !strings.Contains(d.request, `"get`) },
-		"A transaction that gets no key answers like one that writes."},
+	{re(`^(catalog/(de)?register|acl/.*|txn) status$`), isMeaninglessWrite,
+		"A new node needs an address, a write must not name another datacenter, and check-session needs a session."},
 	{re(`^(kv|agent/service)/.* status$`), isOtherRedirect,
 		"An unclean key is read elsewhere only if it exists there. Its PUT gets 307, as in later versions, and its DELETE no redirect."},
 	{re(`^kv/.*\.LockIndex$`), func(d difference) bool { return d.want == json.Number("0") },
@@ -48,9 +45,9 @@ var allowed = []struct {
 		"A session shows its node's own spelling, and names a check in that check's letter case."},
 	{re(`^agent/(self|reload|metrics)\S* status$`), func(d difference) bool { return d.want == 403 && d.got == 200 },
 		"agent/self needs no token, nor do reloads and metrics over loopback."},
-	{re(`headers\.X-Consul-Results-Filtered-By-ACLs$`), nil,
+	{re(`headers\.X-Consul-Results-Filtered-By-ACLs$|^txn \.ResultsFilteredByACLs$`), nil,
 		"No answer reveals that there is something which its caller may not see."},
-	{re(`\.(Output|Notes|Name|\w*Address)$`), isShortenedForm,
+	{re(`\.(Output|Notes|Name|\w*Address(es)?)$`), isShortenedForm,
 		"The long texts of a check are cut, and an IP address takes its usual form."},
 	{re(`\.Type$`), func(d difference) bool { return d.want == "" },
 		"A check has its type in every list."},
@@ -90,6 +87,11 @@ var letters = re(`^\$(\d+)$`)
 
 func isShortenedForm(d difference) bool {
 	want, got := fmt.Sprint(d.want), fmt.Sprint(d.got)
+	if tagged, ok := d.got.(object); ok && d.isWantAbsent {
+		// Consul derives no tagged addresses from an address in brackets.
+		lan, _ := tagged["lan_ipv6"].(object)
+		return lan["Address"] == "::1"
+	}
 	if address, err := netip.ParseAddr(strings.Trim(want, "[]")); err == nil {
 		return address.String() == got
 	}
@@ -109,7 +111,7 @@ func isOtherRefusal(d difference) bool {
 	case 400, 404:
 		return d.want == 500
 	case 403:
-		return (d.want == 409 && d.route == "txn") || (d.want == 500 && strings.HasPrefix(d.route, "agent/join/")) ||
+		return (d.want == 409 && d.route == "txn") || (d.want == 500 && re(`^(agent/join/|acl/login)`).MatchString(d.route)) ||
 			(d.want == 404 && strings.HasPrefix(d.request, "DELETE acl/") && strings.Contains(d.explanation, "ACL not found"))
 	}
 	return false

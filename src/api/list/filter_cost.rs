@@ -57,7 +57,7 @@ impl Pattern {
             let mib = PATTERNS_BYTES_MAX >> 20;
             format!("the regular expressions need more than {mib} MiB together: use fewer or simpler ones")
         };
-        let source = with_ascii_classes(text);
+        let source = from_go_syntax(text);
         let mut limits = SIZE_LIMITS.into_iter().peekable();
         while let Some(size_limit) = limits.next() {
             // Each attempt parses the text again.
@@ -95,7 +95,9 @@ impl Pattern {
 
 /// Spells out `\w`, `\d`, `\s` and `\b`, which are ASCII in Go. The regex crate would take them from all of Unicode,
 /// where a few repetitions exceed the limit on an automaton. It lets these classes stand inside another.
-fn with_ascii_classes(text: &str) -> String {
+///
+/// Also escapes the literal text between `\Q` and `\E`, which only Go knows.
+fn from_go_syntax(text: &str) -> String {
     let (mut source, mut characters) = (String::with_capacity(text.len()), text.chars());
     while let Some(character) = characters.next() {
         match (character == '\\').then(|| characters.next()).flatten() {
@@ -108,6 +110,11 @@ fn with_ascii_classes(text: &str) -> String {
             Some('S') => source.push_str(r"[^\t\n\f\r ]"),
             Some('b') => source.push_str(r"(?-u:\b)"),
             Some('B') => source.push_str(r"(?-u:\B)"),
+            Some('Q') => {
+                let (literal, rest) = characters.as_str().split_once(r"\E").unwrap_or((characters.as_str(), ""));
+                source.push_str(&regex::escape(literal));
+                characters = rest.chars();
+            }
             Some(escaped) => source.extend([character, escaped]),
         }
     }
@@ -204,6 +211,7 @@ mod tests {
             (r"^[^\d\s]\W\D\S$", "٣é٣\u{a0}", "3é٣x"),
             (r"\bweb\B", "éweb1", "éwebé"),
             (r"^\\w.$", r"\wé", "aé"),
+            (r"^\Qa.\w\E\d\Q+", r"a.\w1+", r"ab\w1+"),
         ] {
             let compiled = Pattern::parse(pattern, &mut { PATTERNS_BYTES_MAX }).unwrap();
             let matches = [fitting, other].map(|text| compiled.is_match(text.as_bytes(), &Meter::default()));

@@ -53,9 +53,6 @@ fn invalid(why: &str) -> HandlerError {
 pub(in crate::api) fn login(request: &Call<'_, ConsulLogin>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ConsulLoginRequest { auth_method, bearer_token, meta, .. } = request.arguments()?;
     enabled(ctx)?;
-    if auth_method.is_empty() {
-        return Err(coded(400, "Invalid Login request: AuthMethod is missing"));
-    }
     let tables = state.consul_acl();
     let method = tables.method(&auth_method).ok_or_else(|| denied(no_method(&auth_method)))?;
     let description = if meta.is_empty() { String::new() } else { format!(": {}", json!(meta)) };

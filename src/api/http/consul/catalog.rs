@@ -85,6 +85,7 @@ pub(crate) fn read_registration(body: &Value) -> Result<(CatalogRegistration, Ve
 /// Reads the body of `catalog/register`. Also returns the definition of each check.
 fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<String>)> {
     skip_envelope(object)?;
+    ["CreateIndex", "ModifyIndex"].into_iter().for_each(|name| _ = object.take(name));
     let node = object.text("Node")?;
     let mut list: Vec<Value> = object.get("Checks", "a list")?;
     list.retain(|check| !check.is_null());

@@ -21,6 +21,7 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn datacenters(&self) -> PlanResult {
+        self.allows_stale()?;
         self.constant(serde_json::json!([self.info.agent.datacenter]).to_string())
     }
 

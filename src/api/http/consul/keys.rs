@@ -111,9 +111,9 @@ impl ConsulRequest<'_> {
         self.check_size()?;
         let call = |ops| self.call(methods::KvTxn, &KvWriteRequest { ops, write: self.write() }, ConsulRendering::Txn);
         let ops = bodies::operations(self.body(|| call(Vec::new()))?)?;
-        let has = |is: fn(KvVerb) -> bool| ops.iter().filter_map(|op| KvVerb::from_word(&op.verb)).any(is);
+        let has_changes = ops.iter().filter_map(|op| KvVerb::from_word(&op.verb)).any(KvVerb::changes);
         // A large body is read only once its call has begun as a write.
-        if has(KvVerb::changes) || !has(KvVerb::reads) || self.request.body.len() > SMALL_BODY_BYTES {
+        if has_changes || self.request.body.len() > SMALL_BODY_BYTES {
             return call(ops);
         }
         let query = QueryOptions { min_query_index: 0, ..self.read()? };

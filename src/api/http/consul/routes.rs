@@ -50,7 +50,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/catalog/node/*" [ALL READ VIEW] "filtered" Values, missing(NO_NODE) => |ask| ask.catalog(view::NODE);
     GET "/v1/catalog/node-services/*" [ALL READ VIEW] "filtered" Values, missing(NO_NODE)
         => |ask| ask.catalog(view::NODE_SERVICES);
-    GET "/v1/catalog/datacenters" ["token" "pretty"] "none" Values => |ask| ask.datacenters();
+    GET "/v1/catalog/datacenters" ["token" "pretty" "stale" "max_stale" "consistent"] "none" Values => |ask| ask.datacenters();
     PUT "/v1/catalog/register" [ALL] "node:write" Registration, exact => |ask| ask.catalog_register();
     PUT "/v1/catalog/deregister" [ALL] "node:write" Small, exact => |ask| ask.catalog_deregister();
 

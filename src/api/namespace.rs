@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/namespace_endpoint.go`, `nomad/structs/namespace.go`.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use crate::base::id::Index;
 use crate::state::State;
@@ -36,12 +37,21 @@ pub(super) fn list(request: &Call<'_, ListNamespaces>, state: &State, ctx: &Ctx)
     let index = state.namespaces_index().max(access.changed_at(state));
     let with_variables = has_field(request.body, WITH_VARIABLES);
     blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
-        let rows = state.namespaces_in(&page::span(&args.query)).filter_map(|namespace| {
-            if access.acl.sees_namespace(&namespace.name) {
+        let span = page::span(&args.query);
+        let created = state.namespaces_in(&span).map(|namespace| namespace.name.as_str());
+        let names = if with_variables && !access.acl.management {
+            // The namespace of a variable need not have been created.
+            let all = BTreeSet::from_iter(created.chain(state.used().map(|(name, _)| &**name)));
+            span.select(all.into_iter(), |name| *name)
+        } else {
+            Box::new(created)
+        };
+        let rows = names.filter_map(|name| {
+            if let Some(namespace) = state.namespace(name).filter(|_| access.acl.sees_namespace(name)) {
                 return Some(Cow::Borrowed(&**namespace));
             }
-            let is_named = with_variables && access.acl.allows_some_variable(&namespace.name);
-            is_named.then(|| Cow::Owned(Namespace { name: namespace.name.clone(), ..Namespace::default() }))
+            let is_named = with_variables && access.acl.allows_some_variable(name);
+            is_named.then(|| Cow::Owned(Namespace { name: name.to_owned(), ..Namespace::default() }))
         });
         let (namespaces, next) = page::page(&args.query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |row| row.name.clone());

@@ -80,20 +80,21 @@ def leader_changes_during_a_save(page: Browser, _: Server) -> list[str]:
 
 
 def namespaces_of_a_narrow_token(page: Browser, _: Server) -> list[str]:
-    """A token with rules only for variables is offered its namespaces, even an empty one, and no others."""
+    """A token with rules only for variables is offered its namespaces, even empty and uncreated ones, and no others."""
     with with_keys(page) as server:
         for name in 'empty', 'hidden', 'second':
             server.api('PUT', f'/v1/namespace/{name}', {'Name': name, 'Description': 'private'})
         for number in range(201):
             server.put(f'app/{number}', {'k': 'v'})
-        server.put('app/db?namespace=second', {'k': 'v'})
+        for name in 'second', 'sector':
+            server.put(f'app/db?namespace={name}', {'k': 'v'})
         block = '{ variables { path "app/*" { capabilities = ["read", "list"] } } }'
         rules = ' '.join(f'namespace "{name}" {block}' for name in ('default', 'empty', 'sec*'))
         rules += ' namespace "hidden" { variables { path "*" { capabilities = ["deny"] } } }'
         token = server.token_with('narrow', rules)['SecretID']
         server.open(page, '/ui/variables', token)
         page.element('.tree button', 'app/')
-        assert page.run(NAMESPACES) == 'default,empty,second', page.run(NAMESPACES)
+        assert page.run(NAMESPACES) == 'default,empty,second,sector', page.run(NAMESPACES)
         listed = 'return import("/ui/api.js").then(api => api.get(arguments[0]))'
         assert 'private' not in str(page.run(listed, '/v1/namespaces?with-variables'))
         assert page.run(listed, '/v1/namespaces') == []
@@ -104,7 +105,7 @@ def namespaces_of_a_narrow_token(page: Browser, _: Server) -> list[str]:
                 ? Response.json({ Relay: { FrontsNomad: true } })
                 : real(path.replace('&with-variables', ''), options);''')
         page.element('.tree button', 'app/')
-        assert page.run(NAMESPACES) == 'default,second', page.run(NAMESPACES)
+        assert page.run(NAMESPACES) == 'default,second,sector', page.run(NAMESPACES)
     return [answer('/v1/', 403)]
 
 

@@ -6,6 +6,7 @@ import os
 import accessibility
 import rpc
 from browser import Browser
+from consul_edits import with_keys
 from enrolments import free_address, holdfast, own_cluster
 from launcher import HOLDFASTD, Daemon, Program, reserve_port, until
 from servers import Server, answer, cluster
@@ -66,6 +67,23 @@ def no_false_all_clear(page: Browser, _: Server) -> list[str]:
     return [answer('/v1/', 429, 500, 503), r'net::ERR_']
 
 
+def no_all_clear_once_the_token_has_ended(page: Browser, _: Server) -> list[str]:
+    """The problems do not vanish one by one as the requests are refused."""
+    with with_keys(page) as server:
+        node = add_node(server, 'web-03')
+        publish(server, node, [instance('web', 80, 'refused')], AuthToken=OTHER_SECRET)
+        token = server.api('PUT', '/v1/acl/token', {'Name': 'brief', 'Type': 'management'})
+        server.open(page, '/ui/', token['SecretID'])
+        page.element('h1', '1 problem needs attention')
+        page.until(LIVE)
+        page.run(RECORD)
+        server.api('DELETE', f'/v1/acl/token/{token["AccessorID"]}')
+        page.element('.findings .refused', 'Your token has expired or was deleted.')
+        assert not any('No problem' in one or 'Healthy' in one for one in page.run('return [...states]'))
+        page.open('about:blank')
+    return [answer('/v1/', 403)]
+
+
 def worst_service_first(page: Browser, _: Server) -> None:
     """A dead machine has one row with its instances, and the services that fail are ranked by their share."""
     with with_node(page) as (server, node):
@@ -81,8 +99,8 @@ def worst_service_first(page: Browser, _: Server) -> None:
         page.see('Node dead is down, with 25 instances.')
         page.see('worst: 9 of 10')
         assert page.run(PROBLEMS)[1:] == [
-            'mark warn: worst: 9 of 10 instances failing', 'mark warn: thin: 3 of 4 instances on nodes that are down',
-            'mark warn: half: 1 of 2 instances failing'], page.run(PROBLEMS)
+            'mark warn: worst: 9 of 10 instances failing', 'mark warn: half: 1 of 2 instances failing',
+            'mark warn: thin: 3 of 4 instances on nodes that are down'], page.run(PROBLEMS)
         page.element('.problems a[href*=thin]', 'Show its instances')
 
         only_there = [instance(f'only-{number}', 2000 + number) for number in range(22)]
@@ -201,5 +219,5 @@ def over_https_and_through_an_agent(page: Browser, _: Server) -> None:
         page.open('about:blank')
 
 
-TESTS = [no_false_all_clear, worst_service_first, check_of_a_machine, columns_of_services, like_consul_dev,
-         over_https_and_through_an_agent]
+TESTS = [no_false_all_clear, no_all_clear_once_the_token_has_ended, worst_service_first, check_of_a_machine,
+         columns_of_services, like_consul_dev, over_https_and_through_an_agent]

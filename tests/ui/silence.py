@@ -12,7 +12,7 @@ STATES = """return [...document.querySelectorAll('.v-space .v-row')]
     .map(row => `${row.querySelector('.c-name').innerText} ${row.querySelector('.c-state').innerText}`).join()"""
 CHIPS = 'return [...document.querySelectorAll(".chip")].slice(0, 3).map(one => one.textContent).join()'
 ASKED = """return performance.getEntriesByType('resource').map(one => one.name)
-    .filter(name => name.includes('silent-nodes')).map(name => name.split('=').pop())"""
+    .filter(name => name.includes('silent-nodes')).map(name => new URL(name).searchParams.get('per_page'))"""
 
 
 def statuses(server: Server) -> dict[str, str]:

@@ -45,6 +45,9 @@ def new_on_an_existing_path(page: Browser, _: Server) -> list[str]:
             assert ('Save this choice' in page.text()) == (token is None)
         assert items(server, 'app/db') == {'k': 'theirs', 'other': '1'}
         page.element('tbody th', 'kboth changed')
+        assert 'theirs' not in page.text()
+        page.click('button', 'Show values')
+        page.element('.conflict pre', 'theirs')
         page.click('button', 'Save this choice')
         page.see('holdfast var get')
         assert items(server, 'app/db') == {'k': 'mine', 'other': '1'}

@@ -1,7 +1,5 @@
 //! The nodes that are ready although one of their own checks does not pass.
 
-use std::sync::Arc;
-
 use crate::api::Ctx;
 use crate::api::answer::{Call, HandlerResult, query_meta};
 use crate::api::auth::access::page_access;
@@ -37,7 +35,7 @@ pub(in crate::api) fn list(request: &Call<'_, FailingNodeChecks>, state: &State,
     let access = page_access(request, &query.auth_token, state, ctx)?;
     access.require(access.acl.node_read() || access.acl.has_consul_rules())?;
     let filter = page::filter(query, ctx)?;
-    let nodes = page::span(query).select(state.troubled_nodes(), |node| Arc::clone(&node.id));
+    let nodes = state.nodes_with_troubled_checks(&page::span(query));
     let rows =
         nodes.filter(|node| access.acl.reads_consul_node(&node.name)).filter_map(|node| worst_check(node, state));
     let (nodes, next) = page::page(query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;

@@ -89,6 +89,7 @@ fn degradation(one: &ServiceSummary) -> String {
     let (count, what) = match one.lost() {
         0 => (one.states.warning, "with a warning"),
         lost if one.states.failing == 0 => (lost, "on nodes that are down"),
+        lost if lost > one.states.failing => (lost, "failing or on nodes that are down"),
         lost => (lost, "failing"),
     };
     let total = one.listed.saturating_add(one.unlisted);

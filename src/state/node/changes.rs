@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::events::Payload;
+use crate::state::table::Span;
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
 use crate::wire::entry::Command;
@@ -27,6 +28,15 @@ impl State {
     /// Returns the troubled nodes in the order of their IDs.
     pub(crate) fn troubled_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         BTreeSet::from_iter(self.troubled_sets().into_iter().flatten()).into_iter().filter_map(|id| self.node(id))
+    }
+
+    /// Returns the nodes whose IDs are in a span, and whose own checks do not all pass.
+    pub(crate) fn nodes_with_troubled_checks<'a>(
+        &'a self,
+        span: &Span,
+    ) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
+        let ids = self.services.nodes_with_troubled_checks();
+        span.read(|range| ids.range::<_, Arc<str>>(range)).filter_map(|id| self.node(id))
     }
 
     /// Returns the index after which no node has become troubled or ceased to be so, and no failing check has changed.

@@ -26,10 +26,19 @@ export function conflict({ path, base, defaults, mine, theirs, save, back }) {
 
 	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', { tabindex: isLong(value) && 0 }, withBlanks(value)));
 
+	/** @type {Map<Element, string>} The stored values that a creation has met. Its user has not asked to see them. */
+	const hidden = new Map();
+	const show = h('button', { onclick() {
+		hidden.forEach((value, dots) => dots.replaceWith(version(value)));
+		show.hidden = true;
+	} }, 'Show values');
+
 	function side(name, items, who, checked) {
 		const radio = h('input', { type: 'radio', name, checked, 'aria-label': `${name}: ${who}` });
 		picks.set(radio, [items, name]);
-		return h('td', null, h('label', { class: 'pick' }, radio, version(items[name])));
+		const dots = items === there && !base && name in there && h('span', { class: 'quiet' }, 'hidden');
+		if (dots) hidden.set(dots, there[name]);
+		return h('td', null, h('label', { class: 'pick' }, radio, dots || version(items[name])));
 	}
 
 	const body = names.map(name => {
@@ -54,5 +63,5 @@ export function conflict({ path, base, defaults, mine, theirs, save, back }) {
 			theirs ? 'Nothing of yours is saved yet. Choose what to keep.' : 'Saving creates it again.'),
 		h('div', { class: 'scroll conflict' }, h('table', { class: 'items', 'aria-label': 'Both versions' },
 			h('thead', null, h('tr', null, h('th', { scope: 'col' }, 'Item'), all('Yours', mine), all('On the server', there))), h('tbody', null, body))),
-		h('div', { class: 'row' }, submit('Save this choice'), h('button', { onclick: back }, 'Edit again')));
+		h('div', { class: 'row' }, submit('Save this choice'), h('button', { onclick: back }, 'Edit again'), hidden.size > 0 && show));
 }

@@ -1,6 +1,6 @@
 // All nodes: found as one types, kept up to date by the event stream.
 
-import { follow, pause, read } from './api.js';
+import { follow, isFinal, pause, read } from './api.js';
 import { goTo, h, remember } from './dom.js';
 import { matching, virtual } from './list.js';
 import { Panel, stateMark } from './panel.js';
@@ -106,9 +106,16 @@ export function nodes({ root, query, signal }) {
 		if (!signal.aborted) draw();
 	}
 
+	/** @type {Map<string, string>} For each kind of health that cannot be had, the reason. */
+	const unknown = new Map();
+	let lastReply = null;
+	const showGaps = () => lastReply && panel.loaded({ ...lastReply, gaps: [...new Set(unknown.values())].map(why => `A node that is shown as up may be silent, or fail a check. ${why}`) });
+
 	// The first list waits for these, so that no silent or failing node is shown as up.
-	const hasHealth = [[watchSilence, 'Silence', 'Silence'], [watchFailing, 'Check', 'Status']].map(([watch, name, from]) => new Promise(done => watch(signal, {}, rows => {
+	const hasHealth = [[watchSilence, 'Silence', 'Silence'], [watchFailing, 'Check', 'Status']].map(([watch, name, from]) => new Promise(done => watch(signal, {}, (rows, failure) => {
 		done();
+		const hasChanged = failure && !isFinal(failure) ? unknown.set(name, failure.message) : unknown.delete(name);
+		if (hasChanged && ['live', 'partial'].includes(panel.state)) showGaps();
 		if (!rows) return;
 		kept[name] = new Map(rows.map(one => [one.ID, one[from]]));
 		const changed = [...kept.nodes.values()].filter(one => one[name] !== kept[name].get(one.ID));
@@ -120,7 +127,8 @@ export function nodes({ root, query, signal }) {
 		const [reply] = await Promise.all([read('/v1/nodes', { signal: turn }), ...hasHealth]);
 		kept.nodes = new Map(reply.data.map(one => [one.ID, entry(one)]));
 		change();
-		panel.loaded(reply);
+		lastReply = { isStale: reply.isStale };
+		showGaps();
 		return reply.index;
 	}
 

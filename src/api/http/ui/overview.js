@@ -21,6 +21,12 @@ const LATE_MS = 3000;
 /** The facts from which the problems follow. */
 const PARTS = ['health', 'reports', 'down', 'silent', 'failing', 'services'];
 
+/**
+ * Whether a failure leaves a fact unknown, rather than hidden from this token for good.
+ * @param {import('./panel.js').Failure | null | undefined} failure
+ */
+const isOutage = failure => Boolean(failure && (failure.needsToken || !isFinal(failure)));
+
 export function overview({ root, signal }) {
 	const { relay } = session;
 	// A relay has no log and no nodes of its own.
@@ -58,7 +64,7 @@ export function overview({ root, signal }) {
 
 	function learn(fact, value, failure) {
 		[known[fact], failures[fact]] = [value, failure];
-		if (value || (failure && isFinal(failure))) last[fact] = value;
+		if (value || (failure && !isOutage(failure))) last[fact] = value;
 		if (!signal.aborted) draw();
 	}
 	let before = null;
@@ -81,12 +87,12 @@ export function overview({ root, signal }) {
 		const reports = known.reports?.Servers ?? [...itsOwn, ...last.reports?.Servers.filter(one => one.Name !== itsOwn[0]?.Name) ?? []];
 		const isMany = (...lists) => lists.some(nodes => nodes?.length === MANY);
 		const found = problems({ ...last, health, isMany, own: relay && link.health, reports, members, relay, servers: judged, reading, before, hasNamespaces: session.namespaces.length > 1, now });
-		const outage = parts.map(fact => failures[fact]).find(failure => failure && !isFinal(failure));
-		const isLoading = parts.some(fact => known[fact] === undefined);
+		const outage = [...parts.map(fact => failures[fact]), metrics.failure].find(isOutage);
+		const isLoading = parts.some(fact => known[fact] === undefined) || !(reading || metrics.failure);
 		if (found.length && (outage || isLoading)) findings.keep();
 		if (outage) findings.failed(outage);
 		else if (!isLoading) findings.loaded({ isStale: unconfirmed.size > 0 });
-		const isWhole = parts.every(fact => known[fact]) && !known.services?.Partial;
+		const isWhole = parts.every(fact => known[fact]) && !known.services?.Partial && !metrics.failure;
 		const [level, said] = isSilent ? ['bad', link.fault]
 			: found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
 				: link.fault ? ['bad', link.fault]
@@ -100,7 +106,7 @@ export function overview({ root, signal }) {
 		summary.textContent = [
 			relay && !relay.Agent && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
 			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
-			health === null && link.health?.Status === 'ok' && `This ${roleOf(relay)} reports nothing wrong with itself.`,
+			health === null && !link.fault && link.health?.Status === 'ok' && `This ${roleOf(relay)} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
 			!link.fault && serviceSentence(known.services),
 			...(link.health?.Conditions ?? []).filter(one => one.Severity === 'notice').map(one => `Notice: ${one.Cause}. Remedy: ${one.Remedy}.`),
@@ -210,6 +216,6 @@ export function overview({ root, signal }) {
 	follow('down', `/v1/nodes?per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, 3000);
 	if (!relay?.FrontsNomad) follow('services', '/v1/holdfast/service-health?namespace=*', 1000);
 	watchSilence(signal, { most: MANY }, (nodes, failure) => learn('silent', nodes, failure));
-	watchFailing(signal, { most: MANY }, (nodes, failure) => learn('failing', nodes, failure));
+	watchFailing(signal, { most: MANY, filter: 'Status != "maintenance"' }, (nodes, failure) => learn('failing', nodes, failure));
 	return 'Overview';
 }

@@ -45,13 +45,14 @@ export async function start() {
 		return true;
 	});
 	session.isBlind = session.acl && !hasToken() && !(await list('/v1/acl/policies?stale')).length;
-	// Nomad shows no namespace to a token with rules only for variables, and a variable's namespace need not exist.
+	// Nomad and earlier servers show no namespace to a token with rules only for variables.
 	const asksVariables = hasToken() && !session.isManager && (session.relay?.FrontsNomad || !names.length);
 	while (asksVariables) {
 		const filter = names.map(name => `Namespace != ${JSON.stringify(name)}`).join(' and ');
-		const [other] = await get(`/v1/vars?${new URLSearchParams({ stale: '', namespace: '*', per_page: 1, filter })}`).catch(() => []);
-		if (!other || names.includes(other.Namespace)) break;
-		names.push(other.Namespace);
+		const found = await get(`/v1/vars?${new URLSearchParams({ stale: '', namespace: '*', per_page: 200, filter })}`).catch(() => []);
+		const others = new Set(found.map(one => one.Namespace).filter(name => !names.includes(name)));
+		if (!others.size) break;
+		names.push(...others);
 	}
 	if (names.length) session.namespaces = names.sort();
 }

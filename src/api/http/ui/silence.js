@@ -13,14 +13,14 @@ const POLL_MS = 2000;
 
 /**
  * Returns a function that keeps up with a list. A poll asks for one row, and for the others only if the index has
- * changed. The function takes the start of the IDs and the number of rows, which is 0 for all. `onNodes` gets null and
- * the reason while the nodes cannot be had.
+ * changed. The function takes the start of the IDs, the number of rows, which is 0 for all, and a filter. `onNodes` gets
+ * null and the reason while the nodes cannot be had.
  * @template Row
  * @param {string} path
- * @returns {(signal: AbortSignal, limits: { prefix?: string, most?: number },
+ * @returns {(signal: AbortSignal, limits: { prefix?: string, most?: number, filter?: string },
  *   onNodes: (nodes: Row[] | null, failure?: import('./panel.js').Failure) => void) => void}
  */
-const watcherOf = path => (signal, { prefix = '', most = 0 }, onNodes) => {
+const watcherOf = path => (signal, { prefix = '', most = 0, filter = '' }, onNodes) => {
 	if (isNomad()) {
 		onNodes([]);
 		return;
@@ -28,7 +28,7 @@ const watcherOf = path => (signal, { prefix = '', most = 0 }, onNodes) => {
 	let seen = -1;
 	whileShown(signal, async (/** @type {AbortSignal} */ turn) => {
 		/** @param {number} rows */
-		const page = rows => read(`${path}?prefix=${encodeURIComponent(prefix)}&per_page=${rows}`, { signal: turn });
+		const page = rows => read(`${path}?${new URLSearchParams({ prefix, per_page: String(rows), filter })}`, { signal: turn });
 		const first = await page(1);
 		if (first.index !== seen) {
 			const reply = first.next ? await page(most) : first;

@@ -23,7 +23,7 @@ wire_structs! {
         /// The worst services without a listed instance, without tags. The unavailable ones come first.
         without_healthy: Vec<ServiceSummary> = "WithoutHealthy",
         /// The worst of the other services that have a failing instance or a warning, or most of their instances on
-        /// nodes that are down. The greater the share that fails, the earlier a service comes.
+        /// nodes that are down. Those with a failing instance come first, ranked by the share that is lost.
         degraded: Vec<ServiceSummary> = "Degraded",
         /// Whether the caller may not read one of the requested namespaces.
         is_partial: bool = "Partial",
@@ -100,7 +100,9 @@ impl ServiceHealth {
                 (it.share(it.states.failing), it.states.has_failure(), it.unlisted)
             });
         } else if service.lost() > 0 || warning > 0 {
-            name(&mut self.degraded, service, |it| (it.share(it.lost()), it.lost(), it.share(it.states.warning)));
+            name(&mut self.degraded, service, |it| {
+                (it.states.failing > 0, it.share(it.lost()), it.lost(), it.share(it.states.warning))
+            });
         }
     }
 }
@@ -158,14 +160,14 @@ mod tests {
         for _ in 0..22 {
             add("spread", 1, 0, 1);
             add("single", 0, 0, 1);
+            add("stranded", 1, 0, 3);
         }
         add("few", 98, 2, 0);
         add("half", 1, 1, 0);
-        add("stranded", 1, 0, 3);
         add("worst", 1, 9, 0);
         add("broken", 0, 1, 0);
         let names: Vec<&str> = health.degraded.iter().map(|it| &*it.service_name).collect();
-        assert_eq!(names, ["worst", "stranded", "half", "few"]);
+        assert_eq!((&names[..3], &names[3..]), (&["worst", "half", "few"][..], &["stranded"; 17][..]));
         assert_eq!(health.without_healthy[0].service_name, "broken");
     }
 }

@@ -1,6 +1,6 @@
 // The deleted variables or keys of which versions are kept.
 
-import { call, get } from '../api.js';
+import { call, get, isFinal } from '../api.js';
 import { withBlanks } from '../blanks.js';
 import { ask, h, table } from '../dom.js';
 import { Panel } from '../panel.js';
@@ -42,12 +42,19 @@ async function restoreAll(store, deletion, signal) {
 	const skipped = [];
 
 	/** @param {string} path */
-	async function restoreOne(path) {
+	async function isRestored(path) {
 		const write = store.writerOf(path);
 		/** @type {History} */
 		const history = await get(store.historyPath(path, { brief: '' }), { signal });
 		const version = history.Versions?.[0]?.Version === deletion && lastWritten(history);
-		if (!version || await write(0, await itemsOf(store, path, version))) skipped.push(path);
+		return Boolean(version && !await write(0, await itemsOf(store, path, version)));
+	}
+
+	/** @param {string} path */
+	async function restoreOne(path) {
+		// A refusal would be the same at every repetition, and keep the rest from being restored.
+		const isDone = await isRestored(path).catch(error => (isFinal(error) && !error.needsToken ? false : Promise.reject(error)));
+		if (!isDone) skipped.push(path);
 		left.delete(path);
 		progress.textContent = `${count(paths.length - left.size - skipped.length)} of ${count(paths.length)} restored.`;
 	}
@@ -63,7 +70,7 @@ async function restoreAll(store, deletion, signal) {
 			if (failed) throw failed.reason;
 		},
 	});
-	if (isDone && skipped.length) throw new Error(`Not restored, since they were changed or erased meanwhile: ${count(skipped.length)} of ${count(paths.length)}, such as ${skipped[0]}.`);
+	if (isDone && skipped.length) throw new Error(`Left alone, since they exist again, were erased, or may not be written: ${count(skipped.length)} of ${count(paths.length)}, such as ${skipped[0]}.`);
 }
 
 /**

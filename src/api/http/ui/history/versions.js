@@ -175,7 +175,7 @@ export class Versions {
 		const isDone = await ask({
 			title: `Erase the history of ${this.#path}?`, danger: true, action: 'Erase',
 			text: `Its earlier versions are erased for everybody, and ${this.#shown ? `no change so far can be undone. Its present ${this.#store.content} stay` : 'it cannot be brought back'}.`,
-			body: h('p', { class: 'quiet' }, 'Snapshots that were saved before still have them. If somebody has changed it since you read it, nothing is erased.'),
+			body: h('p', { class: 'quiet' }, 'Snapshots that were saved before still have them. If somebody has replaced or deleted a value since you read it, nothing is erased.'),
 			send: async () => refuseConflict((await call('DELETE', api, { accept: [404, 409] })).status === 409),
 		});
 		if (!isDone) return;

@@ -44,6 +44,8 @@ pub(in crate::server) fn samples(verb: &str, pattern: &str, is_consul: bool) -> 
         bodies.push(r#"{"Items":{"a":"b"},"Lock":{"ID":"x"},"Rules":"","Name":"7","AccessorID":"7","ID":"7"}"#);
     }
     match pattern {
+        "/v1/txn" => bodies.push(r#"[{"KV":{"Verb":"set","Key":"x"}}]"#),
+        "/v1/catalog/datacenters" => queries.extend(["stale", "consistent"]),
         "/v1/holdfast/consul/keys" => queries.push("prefix=a"),
         "/v1/holdfast/consul/history" => queries.push("key=a"),
         _ => {}

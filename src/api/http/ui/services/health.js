@@ -133,7 +133,7 @@ export function serviceProblems(summary, hasNamespaces) {
 	for (const one of degraded) {
 		// The row of the nodes counts their instances, unless the service has lost most of its own.
 		const lost = shareOf(one, 'failing') > 0.5 ? groupsOf(one).failing : one.Failing;
-		const what = [one.Failing && 'failing', lost > (one.Failing ?? 0) && 'on nodes that are down'].filter(Boolean).join(' or ');
+		const what = [one.Failing && 'failing', lost !== one.Failing && 'on nodes that are down'].filter(Boolean).join(' or ');
 		if (lost) name(one, 'warn', part(one, lost, what), one.Failing ? FAILS : 'They get no traffic.', 'failing');
 	}
 	/** @type {(field: 'Failing' | 'Warning', states: string[], hint: string, group: Group) => unknown} */

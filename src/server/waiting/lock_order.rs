@@ -198,7 +198,8 @@ impl LockOrder {
     /// Begins a leadership, in which the waiters of the previous one are awaited for a while. So is their list, if this
     /// process has had none and one `may_follow`.
     pub(in crate::server) fn begin(&mut self, now: Instant, term: u64, may_follow: bool) {
-        self.is_informed |= !may_follow;
+        // The first leader has no predecessor.
+        self.is_informed |= !may_follow || term <= 1;
         let is_awaited = !self.is_informed || self.places.values().any(|place| place.presence == Presence::Awaited);
         (self.term, self.awaited_until, self.is_unsent) = (term, is_awaited.then_some(now + AWAITED_FOR), is_awaited);
     }

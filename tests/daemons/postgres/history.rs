@@ -295,8 +295,11 @@ fn an_idle_leader_checks_the_end_of_the_log_when_it_renews() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
     write(&server, "lost");
-    database.sql("UPDATE holdfast.log SET entry = '' WHERE kind = 0");
-    server.log.until("the database has lost entry");
+    // A leader that has just started may still append entries of its own, and only the last one is checked.
+    eventually("the check of the last entry", || {
+        database.sql("UPDATE holdfast.log SET entry = '' WHERE kind = 0");
+        (server.log.count("the database has lost entry") > 0).then_some(())
+    });
     assert_eq!(server.exit().code(), Some(3));
     assert_eq!(database.sql("SELECT expires_at < now() FROM holdfast.lease"), "t", "the next holder need not wait");
 }

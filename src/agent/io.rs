@@ -45,6 +45,8 @@ pub struct NodeSetup {
     pub(crate) intro_token: Option<Token>,
     /// The token of local callers that send none, with which their instances are published; empty for none.
     pub(crate) default_token: Token,
+    /// Consul's `acl.tokens.agent`; empty for none.
+    pub(crate) agent_token: Token,
     /// The token with which DNS reads; empty for none.
     pub(crate) dns_token: Token,
     /// Services with at most one check, which the agent publishes beside those of the configuration.

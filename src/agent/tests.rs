@@ -62,6 +62,7 @@ pub(crate) fn setup() -> NodeSetup {
         service_token: Some(Token(SERVICE_TOKEN.into())),
         intro_token: None,
         default_token: Token::default(),
+        agent_token: Token::default(),
         dns_token: Token::default(),
         maintenance: Vec::new(),
         instances: Vec::new(),

@@ -6,6 +6,8 @@ pub(crate) mod table;
 pub(crate) const STARTING: &str = "starting";
 /// Name of the condition of a process whose audit log loses lines or cannot be written.
 pub(crate) const AUDIT_FAILING: &str = "audit_failing";
+/// Name of the notice that a container's server has no vote yet, which `/readyz` reports too.
+pub(crate) const NOT_VOTING: &str = "not_voting";
 /// The name of the notice that versions of variables go before their time, which `holdfast status` shows too.
 pub(crate) const HISTORY_FULL: &str = "history_full";
 

@@ -100,7 +100,6 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         return daemon::BAD_CONFIGURATION;
     }
     let overrides = Overrides {
-        awaits_join: false,
         name: args.name,
         region: args.region,
         data_dir: args.data_dir,
@@ -109,6 +108,7 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         log: args.log,
         dev: args.dev,
         set: args.set,
+        ..Overrides::default()
     };
     let source = ConfigSource { file: args.config, overrides, host_name: daemon::host_name() };
     if args.test {

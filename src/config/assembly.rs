@@ -32,11 +32,16 @@ pub(super) fn assemble(file: &str, values: &Values, overrides: &Overrides, host_
     config.dns_ttl = Duration::from_secs(config.dns_ttl.as_secs());
 
     let tls = &mut config.tls;
-    tls.dials = config.relay.is_some() && tls.ca_file.is_some();
+    tls.agent.clone_from(&overrides.agent_tls);
+    // The agent beside a server dials as that server does.
+    let is_plain = tls.agent.is_beside_server && (!tls.rpc || tls.agent.is_only_offered);
+    tls.dials = config.relay.is_some() && tls.ca_file.is_some() && !is_plain;
     tls.verify_server_hostname = values.set_flag("tls.verify_server_hostname").unwrap_or(tls.rpc || tls.dials);
     if !tls.dials {
         (tls.relay_cert_file, tls.relay_key_file) = (None, None);
     }
+    let datacenter = config.datacenter.to_ascii_lowercase();
+    tls.consul_server_name = tls.agent.domain.as_ref().map(|domain| format!("server.{datacenter}.{domain}"));
     config.verify_tls_names = tls.checks_names();
 
     config.node.places = values.places_of_node(file);

@@ -168,6 +168,7 @@ impl Config {
 
     /// Returns a warning for each door that these keys open on a server.
     pub(super) fn open_doors(&self) -> impl Iterator<Item = String> {
+        let needs_certificate = self.verify_tls_names && self.like_consul.has_consul_membership;
         let doors = [
             (self.is_open && !self.acl_enabled, OPEN),
             (
@@ -175,11 +176,11 @@ impl Config {
                 "the default policy is allow: callers without a token may read and change keys, sessions and services",
             ),
             (
-                self.admit == Admit::All,
+                self.admit == Admit::All && !needs_certificate,
                 "servers are admitted without a secret: whoever reaches the RPC port may join, and read everything",
             ),
             (
-                self.admit == Admit::File,
+                self.admit == Admit::File && !needs_certificate,
                 "the key in Consul's encrypt, or in cluster.secret_file, admits servers: its holders can read everything",
             ),
         ];

@@ -24,9 +24,10 @@ use self::table::table;
 use super::consul::{Admit, ConsulSources, DefaultPolicy, FormerAgent, GivenSecrets, LikeConsul};
 use super::node::Places;
 use super::node::consul::ConsulFiles;
+use super::pods::PodQuery;
 use super::reader::Values;
 use super::recursion::TIMEOUTS;
-use super::{CONSUL_VALUE_BYTES_MAX, Url, VARIABLE_BYTES_MAX};
+use super::{AgentTls, CONSUL_VALUE_BYTES_MAX, Url, VARIABLE_BYTES_MAX};
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::service::zone::{ANSWER_LIMIT_MAX, SOA_SECONDS_MAX};
@@ -328,6 +329,8 @@ table! {
         pub verify_tls_names: bool;
         pub(crate) like_consul: LikeConsul;
         pub(crate) given: GivenSecrets;
+        /// The selections of pods whose host names are in `cluster.join` or `relay.servers`.
+        pub(crate) pod_queries: Vec<PodQuery>;
         /// Whether the process also runs an agent, if this is a server, or a server, if this is an agent.
         pub(crate) is_half: bool;
         /// On such an agent, the server's advertised address and the one at which it listens.
@@ -407,31 +410,31 @@ table! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TlsConfig {
         /// Whether the RPC port requires TLS, with certificates on both sides.
-        pub rpc: bool = ("tls.rpc", Flag, OFF, Applied, Server);
+        pub rpc: bool = ("tls.rpc", Flag, OFF, Applied, Both);
         /// Whether the HTTP port accepts only TLS.
-        pub http: bool = ("tls.http", Flag, OFF, Applied, Server);
+        pub http: bool = ("tls.http", Flag, OFF, Applied, Both);
         /// The CAs that verify peers, in PEM. Keys must be RSA with 2048 to 8192 bits, ECDSA on P-256 or P-384, or
         /// Ed25519. With this key, a relay uses TLS to its servers.
-        pub(crate) ca_file: Option<PathBuf> = ("tls.ca_file", Path, NONE, Applied, Server);
+        pub(crate) ca_file: Option<PathBuf> = ("tls.ca_file", Path, NONE, Applied, Both);
         /// The process's certificate in PEM, followed by any intermediate ones.
-        pub(crate) cert_file: Option<PathBuf> = ("tls.cert_file", Path, NONE, Applied, Server);
+        pub(crate) cert_file: Option<PathBuf> = ("tls.cert_file", Path, NONE, Applied, Both);
         /// The unencrypted private key of `tls.cert_file`, in PEM.
-        pub(crate) key_file: Option<PathBuf> = ("tls.key_file", Path, NONE, Applied, Server);
+        pub(crate) key_file: Option<PathBuf> = ("tls.key_file", Path, NONE, Applied, Both);
         /// Whether servers must show each other a certificate for `server.REGION.nomad`.
         pub(crate) verify_server_hostname: bool =
-            ("tls.verify_server_hostname", Flag, Words("the value of tls.rpc"), Applied, Server);
+            ("tls.verify_server_hostname", Flag, Words("the value of tls.rpc"), Applied, Both);
         /// Whether the RPC port also accepts connections without TLS, while a fleet moves to TLS or back.
-        pub(crate) rpc_upgrade_mode: bool = ("tls.rpc_upgrade_mode", Flag, OFF, Applied, Server);
+        pub(crate) rpc_upgrade_mode: bool = ("tls.rpc_upgrade_mode", Flag, OFF, Applied, Both);
         /// The certificate revocation lists, in PEM. Every CA needs one, of version 2, except a root whose intermediate
         /// CA is in `tls.ca_file`.
-        pub(crate) crl_file: Option<PathBuf> = ("tls.crl_file", Path, NONE, Applied, Server, "CRLFile");
+        pub(crate) crl_file: Option<PathBuf> = ("tls.crl_file", Path, NONE, Applied, Both, "CRLFile");
         /// Whether HTTPS clients need a certificate.
         pub(crate) verify_https_client: bool =
-            ("tls.verify_https_client", Flag, OFF, Applied, Server, "VerifyHTTPSClient");
+            ("tls.verify_https_client", Flag, OFF, Applied, Both, "VerifyHTTPSClient");
         /// The certificate names of the relays that may tell the servers who their clients are. It takes up to 256, and
         /// needs `tls.rpc`.
         pub(crate) trusted_relays: Vec<String> =
-            ("tls.trusted_relays", Names, Value("[]"), Applied, Server, "TrustedRelays");
+            ("tls.trusted_relays", Names, Value("[]"), Applied, Both, "TrustedRelays");
         pub(crate) https: HttpsConfig = table;
         /// The directory with the key and certificates from `holdfast init` or `holdfast join`, which the process
         /// renews. `tls.ca_file`, `tls.cert_file` and `tls.key_file` must name its files.
@@ -445,6 +448,9 @@ table! {
 
         /// Whether a relay dials servers with TLS, whatever its own listeners use: true if `tls.ca_file` is set.
         pub(crate) dials: bool;
+        pub(crate) agent: AgentTls;
+        /// `server.DC.DOMAIN`, if the certificates follow Consul's rules.
+        pub(crate) consul_server_name: Option<String>;
     }
 }
 
@@ -456,9 +462,9 @@ table! {
         pub(crate) names: Vec<String> = ("tls.http_names", Names, Value("[]"), Applied, Server, "HTTPNames");
         /// A second certificate for HTTPS, as from a public CA, in PEM. Clients that ask for one of its names get it.
         /// The server reads it and its key every two seconds, and keeps the last good pair.
-        pub(crate) cert_file: Option<PathBuf> = ("tls.http_cert_file", Path, NONE, Applied, Server, "HTTPCertFile");
+        pub(crate) cert_file: Option<PathBuf> = ("tls.http_cert_file", Path, NONE, Applied, Both, "HTTPCertFile");
         /// The private key of `tls.http_cert_file`, in PEM.
-        pub(crate) key_file: Option<PathBuf> = ("tls.http_key_file", Path, NONE, Applied, Server, "HTTPKeyFile");
+        pub(crate) key_file: Option<PathBuf> = ("tls.http_key_file", Path, NONE, Applied, Both, "HTTPKeyFile");
     }
 }
 

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+mod agent_tls;
 mod assembly;
 mod assignment;
 mod check;
@@ -17,6 +18,7 @@ pub(crate) mod keys;
 mod listeners;
 pub(crate) mod node;
 mod placeholder;
+pub(crate) mod pods;
 mod reader;
 pub(crate) mod recursion;
 mod relay;
@@ -26,6 +28,7 @@ mod walk;
 
 pub(crate) use self::assembly::path_text;
 use self::assembly::{assemble, is_relay};
+pub(crate) use agent_tls::AgentTls;
 pub use assignment::Assignment;
 pub(crate) use check::LISTENS_MAX;
 pub(crate) use consul::{Admit, LikeConsul};
@@ -71,6 +74,8 @@ pub struct Overrides {
     pub dev: bool,
     /// Whether a relay may start without servers, and wait for Consul's `agent/join`.
     pub awaits_join: bool,
+    /// What `holdfastd agent` adds to `[tls]`.
+    pub agent_tls: AgentTls,
     /// Each `--set`, in the order of the command line. The options above take precedence.
     pub set: Vec<Assignment>,
 }

@@ -210,7 +210,7 @@ impl Reader {
         self.check_query_times();
         self.check_lease();
         self.check_tls();
-        self.check_https();
+        self.check_https(overrides.agent_tls.self_signed_for.is_some());
         self.check_enrolment();
         self.check_audit();
         self.check_backup();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
-use crate::wire::first_byte::FirstByte;
+use crate::wire::first_byte::{FirstByte, INTRODUCTION};
 use crate::wire::raft::RaftFrame;
 
 use super::layers::Layer;
@@ -69,7 +69,7 @@ impl Conn {
             None => conn.begin_dialled(now, dialled),
             Some((client, name)) => {
                 conn.layer = Layer::Dialling { deadline: now + DIAL_HANDSHAKE, dialled };
-                conn.outbox.tail().push(FirstByte::Tls.byte());
+                conn.outbox.tail().push(if client.lacks_certificate { INTRODUCTION } else { FirstByte::Tls.byte() });
                 match Tls::dial(client, name) {
                     Ok(tls) => conn.tls = Some(Box::new(tls)),
                     Err(error) => {

@@ -13,6 +13,7 @@ use crate::wire::raft::RaftFrame;
 use super::Protocol;
 use super::report::Report;
 use super::tls::PeerCertificate;
+use super::tls::introduction::Introduction;
 
 /// An incoming call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +41,8 @@ pub enum Event {
     Protocol(Protocol),
     /// The TLS handshake is done.
     Secured(Option<Arc<PeerCertificate>>),
+    /// A client without a certificate has said who it is. Answer with `Conn::answer_introduction`.
+    Introduced(Box<Introduction>),
     /// A call arrived. The next call on its stream is reported only after `Conn::reply`.
     Call(RpcCall),
     /// The header of a streaming call arrived. Answer it with `Conn::streaming_ack`.
@@ -137,6 +140,7 @@ impl Event {
             | Event::Proxied(_)
             | Event::Protocol(_)
             | Event::Secured(_)
+            | Event::Introduced(_)
             | Event::Http(_)
             | Event::HttpHead(_)
             | Event::Report(_)

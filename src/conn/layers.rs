@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::wire::first_byte::{ENROLMENT, FirstByte};
+use crate::wire::first_byte::{ENROLMENT, FirstByte, INTRODUCTION};
 
 use super::dial::DialPurpose;
 use super::http::Http;
@@ -131,6 +131,9 @@ impl Conn {
 
     /// Passes plaintext bytes to the current layer.
     fn dispatch_bytes(&mut self, now: Instant, bytes: &[u8]) {
+        if self.take_introduction(now, bytes) {
+            return;
+        }
         // No RPC protocol byte is a letter, and every HTTP request begins with one.
         if self.takes_http
             && matches!(self.layer, Layer::Sniff(_))
@@ -176,6 +179,12 @@ impl Conn {
         if let Some(server) = self.security.enrolment.clone().filter(|_| byte == ENROLMENT && self.tls.is_none()) {
             self.is_enrolling = true;
             return self.begin_tls(now, &server);
+        }
+        if byte == INTRODUCTION && self.tls.is_none() {
+            return self.accept_introduction(now);
+        }
+        if self.introduction.is_some() && byte == FirstByte::Raft.byte() {
+            return self.refuse(Cause::RaftName, "the client has no certificate");
         }
         let within = match &self.tls {
             Some(tls) => Transport::Tls(tls.certificate.as_deref()),
@@ -286,6 +295,9 @@ impl Conn {
         if self.is_http {
             return self.begin_http(now);
         }
+        if self.send_introduction(now) {
+            return;
+        }
         if let Layer::Dialling { dialled, .. } = self.layer {
             return self.begin_dialled(now, dialled);
         }
@@ -323,6 +335,7 @@ impl Conn {
 
     pub(super) fn pass_eof(&mut self, now: Instant) {
         let untouched = self.tls.as_ref().is_none_or(|tls| tls.is_untouched());
+        let is_introducing = self.introduction.is_some();
         let (mut layer_cx, layer) = self.parts(now);
         match layer {
             Layer::Single(single) => single.eof(&mut layer_cx),
@@ -330,6 +343,9 @@ impl Conn {
             Layer::Raft(link) => link.eof(&mut layer_cx),
             Layer::Http(http) => http.eof(&mut layer_cx),
             Layer::Proxied(_) => self.proxied_ended("EOF"),
+            Layer::Dialling { .. } if is_introducing => {
+                self.refuse(Cause::Introduction, "EOF: the server may lack auto_encrypt.allow_tls")
+            }
             Layer::Dialling { .. } => self.refuse(Cause::Handshake, "EOF"),
             Layer::Handshake(_) if !untouched => self.refuse(Cause::Disconnected, "EOF"),
             Layer::Sniff(_) | Layer::Handshake(_) => self.end(),

@@ -52,6 +52,7 @@ use crate::wire::http::HttpReply;
 use self::layers::Layer;
 use self::outbox::Outbox;
 use self::single::STREAM;
+use self::tls::naming::ConsulNaming;
 use self::tls::{ExpiryWaiver, PeerCertificate, Tls, TlsServer};
 
 /// Largest backlog of unsent bytes at which a peer still counts as keeping up.
@@ -103,6 +104,10 @@ pub struct Security {
     pub raft_name: Option<Arc<str>>,
     /// TLS without a client certificate, for machines that enrol or renew; set on a server of a cluster with its own CA.
     pub enrolment: Option<Arc<TlsServer>>,
+    /// TLS for the clients that introduce themselves with a token; set on a server with `auto_encrypt.allow_tls`.
+    pub without_certificate: Option<Arc<TlsServer>>,
+    /// Set if the names in certificates follow Consul's rules.
+    pub consul_naming: Option<Arc<ConsulNaming>>,
     /// Makes this listener, and the dialling side that was loaded with it, accept expired certificates of servers.
     pub expiry_waiver: ExpiryWaiver,
 }
@@ -138,6 +143,8 @@ pub struct Conn {
     takes_http: bool,
     /// Whether the peer has asked for enrolment, and so has shown no certificate.
     is_enrolling: bool,
+    /// Set if the dialling side shows a token in place of a certificate.
+    introduction: Option<Box<tls::introduction::Stage>>,
     /// Whether the peer has finished sending.
     peer_finished: bool,
     /// Whether to drain the connection as soon as its protocol is known.
@@ -192,6 +199,7 @@ impl Conn {
             is_http,
             takes_http: false,
             is_enrolling: false,
+            introduction: None,
             peer_finished: false,
             drain_requested: false,
             flush_until: None,

@@ -22,6 +22,8 @@ words! {
         Handshake = "failed TLS handshake",
         /// R1.26
         RaftName = "raft connection attempted with a certificate that is not a server's",
+        /// A client has shown a token in place of a certificate, in vain.
+        Introduction = "a client without a certificate is not admitted",
         /// R1.29
         UnknownByte = "unrecognized RPC byte",
         /// R1.36, v1
@@ -91,6 +93,7 @@ impl Cause {
             | Cause::TlsNotConfigured
             | Cause::Handshake
             | Cause::RaftName
+            | Cause::Introduction
             | Cause::Region
             | Cause::RaftLink
             | Cause::Dialled

@@ -49,7 +49,9 @@ pub(super) fn check(byte: u8, within: Transport<'_>, security: &Security) -> Ver
 pub(crate) fn is_server(within: Transport<'_>, security: &Security) -> bool {
     let Some(wanted) = &security.raft_name else { return true };
     match within {
-        Transport::Tls(Some(certificate)) => certificate.names.iter().any(|name| name.eq_ignore_ascii_case(wanted)),
+        Transport::Tls(Some(certificate)) => {
+            security.names_of(certificate).iter().any(|name| name.eq_ignore_ascii_case(wanted))
+        }
         _ => false,
     }
 }

@@ -3,6 +3,9 @@
 //! Rules: R1.22 to R1.24. rustls keeps a 4 KiB read buffer per connection once bytes have arrived. Output is moved out
 //! of it immediately, so it holds nothing else while idle.
 
+pub(crate) mod introduction;
+pub(crate) mod naming;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, Write};
@@ -119,6 +122,8 @@ pub struct TlsClient {
     /// Whether the server's certificate must carry its region's name (`server.<region>.nomad`). If not, the server is
     /// dialled by its address.
     pub(crate) verify_names: bool,
+    /// Whether this side shows no certificate, and sends an [`introduction::Introduction`] instead.
+    pub(crate) lacks_certificate: bool,
 }
 
 impl fmt::Debug for TlsClient {

@@ -14,6 +14,7 @@
 //! | `node` | the node agent's identity, host information, and health checks |
 //! | `consul` | the flags and files of Consul's agent |
 //! | `enrolment` | the files of an enrolment, the calls that make and renew it, and a cluster's first data directory |
+//! | `kubernetes` | the API server and the name of the pod in which the process runs |
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 
@@ -23,6 +24,7 @@ pub(crate) mod daemon;
 pub(crate) mod database;
 pub(crate) mod enrolment;
 pub(crate) mod event_loop;
+mod kubernetes;
 pub(crate) mod net;
 pub(crate) mod node;
 pub(crate) mod storage;

@@ -18,6 +18,11 @@ pub(crate) fn stranger(bytes: &[u8]) -> Option<&'static str> {
 #[cfg(feature = "server")]
 pub(crate) const ENROLMENT: u8 = 0xe0;
 
+/// First byte of a client of `holdfastd agent` that has no certificate: TLS, then its name and its token, then another
+/// first byte. Only holdfast has it.
+#[cfg(feature = "server")]
+pub(crate) const INTRODUCTION: u8 = 0xe1;
+
 /// First byte of a connection (`RpcType` of Nomad's `helper/pool`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FirstByte {

@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod cache;
 pub(crate) mod certificates;
 pub(crate) mod identity;
+pub(crate) mod introduction;
 pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod owner;

@@ -24,6 +24,7 @@ use super::pool;
 use super::register_args::{NodeSummary, RegisterArgs};
 use crate::api::answer::{Call, DENIED, HandlerError, HandlerResult, arguments, body_with, coded};
 use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
+use crate::api::auth::introduction;
 use crate::api::auth::node::{could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
 use crate::api::{Caller, Ctx};
@@ -45,6 +46,9 @@ pub(in crate::api) fn register(request: &Call<'_, NodeRegister>, state: &State, 
     super::size::check_node(&head, &args.node.raw.0)?;
     let names = request.caller.tls_names.as_deref().unwrap_or_default();
     state.check_node_binding(names, &head.id, &head.name).map_err(|why| coded(403, why))?;
+    if !introduction::may_register(names, &head.name) {
+        return Err(coded(403, "a client without a certificate may register only the node that it has connected as"));
+    }
     check_new_name(&head, request.caller, state, ctx)?;
     if let Some(stored) = state.node(&head.id) {
         if !same_secret(&head.secret_id, &stored.secret_id) {

@@ -167,7 +167,8 @@ pub static CONDITIONS: &[Group] = conditions! {
         /// `holdfast enrolment list` shows certificates in the last sixth of their life. Absent machines and unused
         /// profiles cause only a notice.
         enrolments_expiring,
-        /// The server started with TLS files that some peers refuse. `holdfastd -t` names the fault.
+        /// The server started with TLS files that some peers refuse, and `holdfastd -t` names the fault. Under `holdfastd
+        /// agent`, the files are unusable, and the log says why.
         certificate_refused,
     }
     "Notice" {
@@ -177,6 +178,8 @@ pub static CONDITIONS: &[Group] = conditions! {
         ephemeral_kept,
         /// The last reload failed, so the next start may fail too. `holdfastd -t` names the fault.
         reload_refused,
+        /// The server of `holdfastd agent` has joined, but has no vote yet. `/readyz` answers 503 meanwhile.
+        not_voting,
         /// The data takes 60 % of the size at which `memory` begins. From 72 %, the servers may refuse to restore their
         /// own snapshot.
         memory_filling,

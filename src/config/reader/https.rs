@@ -10,8 +10,9 @@ const NAMES: &str = "tls.http_names";
 const NAMES_MAX: usize = 24;
 
 impl Reader {
-    /// Checks that the keys would have an effect, and that no name claims a role.
-    pub(super) fn check_https(&mut self) {
+    /// Checks that the keys would have an effect, and that no name claims a role. With `signs_itself`, Consul's HTTPS
+    /// port needs no files.
+    pub(super) fn check_https(&mut self, signs_itself: bool) {
         let mut faults = Vec::new();
         let (names, has_https) = (self.values.list(NAMES), self.values.flag("tls.http"));
         for (key, other) in FILE_KEYS.into_iter().zip(FILE_KEYS.into_iter().rev()) {
@@ -23,7 +24,7 @@ impl Reader {
             faults
                 .push((NAMES, "needs enrolment.dir and tls.http = true; only the cluster's own CA adds names".into()));
         }
-        let lacks_file = ConsulTls::KEYS[..2].iter().any(|key| self.values.path(key).is_none());
+        let lacks_file = !signs_itself && ConsulTls::KEYS[..2].iter().any(|key| self.values.path(key).is_none());
         if lacks_file && !self.values.listens("listen.consul_https").is_empty() && !self.is_refused(&ConsulTls::KEYS) {
             faults.push(("listen.consul_https", "needs consul.cert_file and consul.key_file".into()));
         }

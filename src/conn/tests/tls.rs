@@ -82,11 +82,11 @@ fn client_config(trusted: &Issuer, identity: Option<Identity>) -> Arc<rustls::Cl
 impl World {
     pub(super) fn dialler(&self, name: &str) -> TlsClient {
         let own = identity(&self.issuer, "server", name);
-        TlsClient { config: client_config(&self.issuer, Some(own)), verify_names: true }
+        TlsClient { config: client_config(&self.issuer, Some(own)), verify_names: true, lacks_certificate: false }
     }
 
     pub(super) fn dialler_without_certificate(&self) -> TlsClient {
-        TlsClient { config: client_config(&self.issuer, None), verify_names: true }
+        TlsClient { config: client_config(&self.issuer, None), verify_names: true, lacks_certificate: false }
     }
 
     fn named(&self, name: &str) -> ClientConnection {

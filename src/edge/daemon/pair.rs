@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::config::consul::GivenSecrets;
 use crate::config::keys::{self, Halves};
 use crate::config::node::consul::ConsulFiles;
-use crate::config::{Assignment, Config, LikeConsul, Overrides};
+use crate::config::{AgentTls, Assignment, Config, LikeConsul, Overrides};
 use crate::edge::consul::server_dir::{AGENT_DIR, check_no_consul_data};
 use crate::edge::consul::settings::flags::CommandLine;
 use crate::edge::consul::settings::keys::{Translation, translate};
@@ -55,7 +55,7 @@ Runs holdfast with the flags and the files of \"consul agent\", on Consul's port
   -ui                      Serve the web page at /ui/
   --set KEY=VALUE          Set a key of holdfastd.toml(5)
 
-holdfast-containers(7) describes the other flags.
+holdfast-containers(7) describes the other flags, and TLS.
 ";
 
 /// Reads the settings of the whole process, at the start and for each reload.
@@ -185,6 +185,7 @@ fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<St
     let mut config = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() }.read()?;
     (config.given.cluster, config.given.initial, config.is_half) = (all.secrets.cluster, all.secrets.initial, true);
     (config.like_consul.has_consul_membership, config.node.former) = (true, all.former);
+    config.pod_queries = all.pod_queries;
     Ok(config)
 }
 
@@ -193,6 +194,7 @@ fn agent_config(all: Translation, host_name: &str, before: &ConsulFiles) -> Resu
     let mut config = source.read_with(all.sources, before)?;
     let (cluster, initial) = Default::default();
     (config.given, config.node.former) = (GivenSecrets { cluster, initial, ..all.secrets.clone() }, all.former);
+    config.pod_queries = all.pod_queries;
     if let Some((expects_acls, join_ports)) = all.as_consul {
         config.like_consul = LikeConsul { is_consul_agent: true, expects_acls, join_ports, ..config.like_consul };
     }
@@ -225,9 +227,10 @@ impl OwnServer {
             format!("region={}", self.config.region),
         ];
         all.overrides.set.retain(|set| halves_of(set) != Halves::Server);
+        let agent_tls = AgentTls { is_beside_server: true, admits_clients: false, ..all.overrides.agent_tls };
         let own = AGENT_DEFAULTS.map(str::to_owned).into_iter().chain(servers).chain(address).chain(derived);
         let set = own.map(Assignment::from).chain(all.overrides.set).collect();
-        let overrides = Overrides { set, log: all.overrides.log, ..Overrides::default() };
+        let overrides = Overrides { set, log: all.overrides.log, agent_tls, ..Overrides::default() };
         let mut config = agent_config(Translation { overrides, ..all }, &self.config.name, before)?;
         (config.is_half, config.own_server) = (true, Some((advertised, bound)));
         Ok(config)

@@ -1,6 +1,5 @@
 //! Builds the settings of a server or relay from the configuration, the host and the bound listeners.
 
-use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 
 use log::{Level, log};
@@ -13,9 +12,10 @@ use crate::server::io::{Listener, Settings};
 use super::config_json::config_json;
 use super::host_name;
 use super::listeners::address_of;
+use crate::edge::kubernetes::pod_name::PodName;
 use crate::edge::net::listener::ListenSocket;
 use crate::edge::net::own_address::{Advertised, route_source};
-use crate::edge::sys::{entropy, memory_limit};
+use crate::edge::sys::{entropy, hosts_file, memory_limit};
 use crate::edge::workers::handler_pool::thread_count;
 use crate::edge::workers::reload::LoadedConfig;
 
@@ -92,19 +92,17 @@ fn reachable_host(config: &Config, rpc: &str) -> String {
     routed.unwrap_or(own).to_string()
 }
 
-/// Bytes that are read of the hosts file, and names that are taken from it: lists of blocked sites make it long.
-const HOSTS_FILE_BYTES_MAX: u64 = 64 * 1024;
+/// Names that are taken from the hosts file: lists of blocked sites make it long.
 const HOSTS_FILE_NAMES_MAX: usize = 256;
 
-/// Returns the names of this server: its own, the host's, those that the hosts file maps to loopback addresses, and the
-/// advertised hosts.
+/// Returns the names of this server: its own, the host's, those that the hosts file maps to loopback addresses, the
+/// advertised hosts, and under `holdfastd agent` the name of its pod's Service.
 fn own_names(config: &Config, advertised: [&str; 2]) -> Vec<Host> {
     let machine = host_name();
     let names = [config.name.as_str(), &machine].into_iter().filter_map(Host::parse);
     let hosts = advertised.into_iter().filter_map(Host::parse_with_port).map(|(host, _)| host);
-    let mut file = Vec::new();
-    // Without the hosts file there are only fewer names.
-    let _ = std::fs::File::open("/etc/hosts").and_then(|hosts| hosts.take(HOSTS_FILE_BYTES_MAX).read_to_end(&mut file));
-    let file = String::from_utf8_lossy(&file);
-    names.chain(hosts).chain(loopback_names(&file).take(HOSTS_FILE_NAMES_MAX)).collect()
+    // No other SERVICE.NAMESPACE counts, because namespaces such as `dev` are public domains too.
+    let service = config.is_open.then(PodName::of_this_pod).flatten().and_then(|pod| Host::parse(&pod.service));
+    let file = hosts_file::read();
+    names.chain(hosts).chain(service).chain(loopback_names(&file).take(HOSTS_FILE_NAMES_MAX)).collect()
 }

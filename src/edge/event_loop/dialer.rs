@@ -18,6 +18,7 @@ use crate::server::io::Input;
 use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
+use crate::edge::kubernetes::pods::{self, RecentLists};
 use crate::edge::net::listener;
 use crate::edge::net::socket::connected_peer;
 use crate::edge::workers::inbox::InboxMessage;
@@ -50,6 +51,7 @@ pub(in crate::edge) struct Dials {
     by_ticket: BTreeMap<u64, Dial>,
     /// The resolver, started when the first host name is dialled.
     resolver: Option<Resolver>,
+    pod_lists: RecentLists,
 }
 
 /// The parsed form of an address to dial.
@@ -127,7 +129,12 @@ impl<M: Machine> EventLoop<M> {
                 inbox.tell(InboxMessage::Resolved { ticket, result });
             })
         });
-        resolver.resolve(ticket, host, port, timeout)
+        let mut queries = self.services.reloader.iter().flat_map(|reloader| &reloader.config().pod_queries);
+        let Some(query) = queries.find(|query| query.host() == host).cloned() else {
+            return resolver.resolve(ticket, host, port, timeout);
+        };
+        let lists = self.dials.pod_lists.clone();
+        resolver.resolve_by((move |_: &str| lists.addresses(&query), pods::STACK_BYTES), ticket, host, port, timeout)
     }
 
     /// Reports a failed dial. Like every reply, it is queued instead of being fed in during the output that caused it.

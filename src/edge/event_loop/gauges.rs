@@ -197,7 +197,11 @@ impl<M: Machine> EventLoop<M> {
             resident_bytes,
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.info(),
-            tls: TlsStatus { public: self.public.keeper.status(), ..self.services.expiry.status() },
+            tls: TlsStatus {
+                public: self.certificates.public.status(),
+                has_refused_files: self.certificates.watch.refusal.is_some(),
+                ..self.services.expiry.status()
+            },
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost,

@@ -9,12 +9,12 @@
 //! This file is slightly over 500 lines. It holds the loop's state and the order of a turn; the steps are in the files
 //! beside it.
 
+mod certificate_files;
 mod cluster;
 mod datagrams;
 mod dialer;
 pub(crate) mod gauges;
 mod perform;
-mod public_certificate;
 mod read_progress;
 mod recursors;
 mod slice;
@@ -39,9 +39,9 @@ use crate::server::io::{ClusterFile, Input, Listener, LogLine};
 use crate::server::machine::Machine;
 use crate::wire::raft::SecretFile;
 
+use self::certificate_files::CertificateFiles;
 use self::dialer::Dials;
 use self::gauges::{DiskSpace, TurnTimer};
-use self::public_certificate::PublicWatch;
 use self::read_progress::ReadProgress;
 use self::recursors::RecursorSockets;
 use self::slice::Slice;
@@ -106,8 +106,8 @@ pub(super) enum Timer {
     Notify,
     /// Checks certificate expiry.
     Certificates,
-    /// Reads the files of the HTTPS certificate from a public CA again.
-    PublicCertificate,
+    /// Reads the TLS files again that are taken up without a signal.
+    CertificateFiles,
     /// Retries loading the signing key.
     SigningKey,
     /// Times out a dial or one of its addresses.
@@ -242,7 +242,7 @@ pub(crate) struct EventLoop<M> {
     pub(super) reload_wanted: bool,
     pub(super) stopping: bool,
     pub(super) gauges_at: Option<Instant>,
-    public: PublicWatch,
+    certificates: CertificateFiles,
     pub(super) exit: Option<u8>,
     pub(super) reads: ReadBatch,
     /// Time at which the last input or write began.
@@ -314,7 +314,7 @@ impl<M: Machine> EventLoop<M> {
             reload_wanted: false,
             stopping: false,
             gauges_at: None,
-            public: PublicWatch::default(),
+            certificates: CertificateFiles::default(),
             exit: None,
             reads: ReadBatch::default(),
             work_began: Instant::ZERO,
@@ -327,7 +327,7 @@ impl<M: Machine> EventLoop<M> {
     /// # Errors
     /// Polling failed, so the daemon can no longer receive events.
     pub(crate) fn run(mut self) -> io::Result<(u8, Services)> {
-        self.adopt_public_certificate();
+        self.adopt_certificates();
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.services.notifier.running();
         self.notify_waiting();
@@ -541,7 +541,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::KeysFetched(source, result) => self.feed(Input::KeysFetched(source, result)),
             InboxMessage::Renewed(result) => self.end_renewal(result),
-            InboxMessage::PublicCertificateRead(reading) => self.end_public_reading(*reading),
+            InboxMessage::CertificatesRead(readings) => self.end_certificate_reading(*readings),
             InboxMessage::SavedBeforeRestore { id, result } => self.feed(Input::SavedBeforeRestore { id, result }),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
             InboxMessage::Node(input) => self.feed_node(input),
@@ -606,7 +606,7 @@ impl<M: Machine> EventLoop<M> {
             Timer::Gauges => {}
             Timer::Notify => self.notify_waiting(),
             Timer::Certificates => self.check_certificates(),
-            Timer::PublicCertificate => self.start_public_reading(),
+            Timer::CertificateFiles => self.start_certificate_reading(),
             Timer::SigningKey => {
                 self.key_timer_set = false;
                 let wanted = self.wanted_key.take();

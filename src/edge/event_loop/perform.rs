@@ -253,7 +253,7 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn end_renewal(&mut self, result: RenewalResult) {
         let result = result.0.map(|(renewed, material)| {
             self.services.expiry.watch_all(&material);
-            self.public.keeper.attach(&material);
+            self.certificates.public.attach(&material);
             // Health and metrics describe the new files from the next turn on.
             self.gauges_at = None;
             renewed
@@ -287,7 +287,7 @@ impl<M: Machine> EventLoop<M> {
                 let wanted = new.config.clone();
                 let (reload, needs_restart) = reloader.take(*new);
                 let keys = reloader.unapplied(&wanted);
-                self.adopt_public_certificate();
+                self.adopt_certificates();
                 // Callers are answered first, because the new files may close their connections.
                 self.report_reload(Ok(keys.iter().map(|key| (*key).to_owned()).collect()));
                 self.feed(Input::Reload(Box::new(reload)));

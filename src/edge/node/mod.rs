@@ -41,7 +41,7 @@ use self::command::Commands;
 use self::host_info::HostInfo;
 pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
-pub(in crate::edge) use self::probe::download;
+pub(in crate::edge) use self::probe::{DOCUMENT_BYTES_MAX, download, download_as};
 pub(crate) use self::probe::{server_verifier, verifier_of};
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
@@ -158,6 +158,7 @@ impl NodeFiles {
             service_token,
             intro_token,
             default_token,
+            agent_token: config.given.agent.clone(),
             dns_token,
             services: Vec::new(),
             instances: instances.into_iter().map(Arc::new).collect(),

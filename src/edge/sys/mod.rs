@@ -10,6 +10,7 @@ pub(crate) mod child;
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;
+pub(in crate::edge) mod hosts_file;
 pub(super) mod memory_limit;
 pub(super) mod open_files;
 pub(crate) mod os;

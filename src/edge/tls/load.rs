@@ -15,7 +15,7 @@ use ring::digest::{Context, SHA256};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::server::ServerSessionMemoryCache;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::X509Version;
 
@@ -23,9 +23,10 @@ use crate::api::CertificatePolicy;
 use crate::base::host::Host;
 use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
-use crate::config::TlsConfig;
 use crate::config::consul::ConsulTls;
+use crate::config::{AgentTls, TlsConfig};
 use crate::conn::Security;
+use crate::conn::tls::naming::ConsulNaming;
 use crate::conn::tls::{ExpiryWaiver, TlsClient, TlsServer};
 use crate::edge::storage::files::read_start;
 use crate::wire::pem::{self, PemError};
@@ -36,7 +37,7 @@ use super::public::{self, ByServerName, PublicCertificate, Slot};
 use super::trust::{ClientAuth, ServerAuth, Trust};
 use super::validate::{self, Fault, FaultKind, PresentedChain, Purpose};
 use super::waiver::WithWaiver;
-use super::{lists, policy};
+use super::{auto_encrypt, lists, policy};
 use crate::wire::crypto::provider;
 
 /// Size of each listener's session cache. The oldest session is evicted first.
@@ -77,6 +78,8 @@ pub(crate) struct TlsMaterial {
     pub(in crate::edge) public: Option<Result<PublicCertificate, Fault>>,
     /// The public certificate that [`TlsMaterial::http`] presents. The event loop fills it.
     pub(super) public_slot: Slot,
+    /// The CAs of `tls.ca_file`.
+    pub(in crate::edge) authorities: Vec<CertificateDer<'static>>,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub(crate) fingerprint: [u8; 32],
 }
@@ -90,14 +93,26 @@ pub(crate) fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<Tl
     let mut digest = Context::new(&SHA256);
     let switches = [config.rpc, config.http, config.rpc_upgrade_mode, config.verify_https_client];
     digest.update(&switches.map(u8::from));
-    if config.rpc || config.http || config.dials {
+    digest.update(&[config.agent.admits_clients, config.agent.members_need_tls13].map(u8::from));
+    if config.lacks_certificate() {
+        let mut faults = Vec::new();
+        let trust = read_trust(config, &mut digest, &mut faults).ok_or(faults)?;
+        material.dial = Some(auto_encrypt::client(config, &trust).map_err(|fault| vec![fault])?);
+        material.authorities = trust.authorities;
+    } else if config.rpc || config.http || config.dials {
         // Connections outlast a renewal, so an enrolment's files stay out of the fingerprint.
         let is_enrolled = config.enrolment_dir.is_some();
         let mut ignored = Context::new(&SHA256);
         let files = read_all(config, if is_enrolled { &mut ignored } else { &mut digest })?;
         material.is_enrolled = is_enrolled;
         files.build(config, region, &mut material).map_err(|fault| vec![fault])?;
-        files.check(config, region, now, &mut material);
+        material.authorities = files.trust.iter().flat_map(|trust| trust.authorities.clone()).collect();
+        // A certificate that no member needs may well be meant only for HTTPS.
+        if config.agent.is_only_offered {
+            material.dial = None;
+        } else {
+            files.check(config, region, now, &mut material);
+        }
         material.further_names.clone_from(&config.https.names);
         let mut further = config.https.names.iter().filter_map(|name| Host::parse(name));
         material.lacks_name = further.any(|host| !public::covers(&files.own.chain, host));
@@ -115,14 +130,19 @@ pub(crate) fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<Tl
 /// # Errors
 /// Every fault that prevents building the configuration.
 pub(crate) fn of_consul(config: &ConsulTls) -> Result<Security, Vec<Fault>> {
-    if config.cert_file.is_none() && config.key_file.is_none() {
-        return Ok(Security::default());
-    }
+    consul_port(config, &AgentTls::default())
+}
+
+/// Like [`of_consul`], under `holdfastd agent`.
+pub(super) fn consul_port(config: &ConsulTls, agent: &AgentTls) -> Result<Security, Vec<Fault>> {
     let ([cert_key, key_key, ca_key], mut faults) = (ConsulTls::KEYS, Vec::new());
     let files = [&config.cert_file, &config.key_file];
-    let Some(own) = Identity::read([cert_key, key_key], files, &mut Context::new(&SHA256), &mut faults) else {
-        return Err(faults);
+    let own = match (files, &agent.self_signed_for) {
+        ([None, None], None) => return Ok(Security::default()),
+        ([None, None], Some(hosts)) => or_fault(Identity::self_signed([cert_key, key_key], hosts), &mut faults),
+        _ => Identity::read([cert_key, key_key], files, &mut Context::new(&SHA256), &mut faults),
     };
+    let own = Identity { needs_tls13: agent.https_needs_tls13, ..own.ok_or(faults)? };
     let verifier = config.client_ca_file.as_deref().map(|file| {
         let trust = Trust::new(file, read(ca_key, file, None, pem::authorities)?, Vec::new(), None)?;
         trust.of_clients(ClientAuth::Required)
@@ -148,6 +168,11 @@ impl Files<'_> {
 
     /// Builds the configurations for dialling and for both listeners.
     fn build(&self, config: &TlsConfig, region: &str, material: &mut TlsMaterial) -> Result<(), Fault> {
+        let consul_naming = config
+            .consul_server_name
+            .clone()
+            .map(|server| Arc::new(ConsulNaming { server, region: region.to_owned() }));
+        let without_certificate = |is_wanted: bool| is_wanted.then(|| self.own.server(None).map(Arc::new)).transpose();
         if config.rpc || config.dials {
             let trust = self.trust.as_ref().ok_or_else(|| missing("tls.ca_file"))?;
             let demand = match config.verify_server_hostname {
@@ -167,11 +192,9 @@ impl Files<'_> {
                     expiry_waiver: waiver,
                     require_tls: !config.rpc_upgrade_mode,
                     raft_name: config.checks_names().then(|| format!("server.{region}.nomad").into()),
-                    enrolment: config
-                        .enrolment_dir
-                        .as_ref()
-                        .map(|_| self.own.server(None).map(Arc::new))
-                        .transpose()?,
+                    enrolment: without_certificate(config.enrolment_dir.is_some())?,
+                    without_certificate: without_certificate(config.agent.admits_clients)?,
+                    consul_naming: consul_naming.clone(),
                 };
             }
         }
@@ -181,7 +204,8 @@ impl Files<'_> {
             let resolver = &mut Arc::make_mut(&mut tls.config).cert_resolver;
             *resolver =
                 Arc::new(ByServerName { cluster: Arc::clone(resolver), public: Arc::clone(&material.public_slot) });
-            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, ..Security::default() };
+            material.http =
+                Security { tls: Some(Arc::new(tls)), require_tls: true, consul_naming, ..Security::default() };
         }
         let revoked = self.trust.as_ref().map_or(&[][..], |trust| &trust.revoked);
         material.policy = policy::policy(config, region, &self.dials_with().chain, revoked);
@@ -196,7 +220,7 @@ impl Files<'_> {
         self.note_dates([&listens, &dials], &authorities, material);
 
         // A relay serves callers that do not check its name, so a wrong one is only a warning there.
-        let name = (config.verify_server_hostname && !config.dials).then(|| format!("server.{region}.nomad"));
+        let name = (config.verify_server_hostname && !config.dials).then(|| config.server_name(region));
         let mut faults = [listens.check_dates(now), dials.check_dates(now)].concat();
         if config.http && !config.rpc {
             // HTTP clients have CAs of their own.
@@ -225,7 +249,8 @@ impl Files<'_> {
                 material.faults.push(fault);
             }
         }
-        if config.dials {
+        // The agent beside a server has that server's certificate on purpose.
+        if config.dials && !config.agent.is_beside_server {
             let [listens, dials] = [&listens, &dials].map(|one| (one.key, one.chain));
             material.warnings = policy::relay_warnings(config, region, listens, dials);
         }
@@ -287,20 +312,31 @@ fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<Files<'a>
         .then(|| identity(["tls.cert_file", "tls.key_file"], [&config.cert_file, &config.key_file]));
     let dialling = has_second
         .then(|| identity(["relay.cert_file", "relay.key_file"], [&config.relay_cert_file, &config.relay_key_file]));
-    let mut identities = [own, dialling].into_iter().flatten().flatten();
-    let trust = config.ca_file.as_deref().and_then(|ca_file| {
-        let authorities = read("tls.ca_file", ca_file, Some(digest), pem::authorities);
-        let revoked = match config.crl_file.as_deref() {
-            Some(crl_file) => read("tls.crl_file", crl_file, None, pem::revocations),
-            None => Ok(Vec::new()),
-        };
-        let (authorities, revoked) = (or_fault(authorities, &mut faults), or_fault(revoked, &mut faults));
-        or_fault(Trust::new(ca_file, authorities?, revoked?, config.crl_file.as_deref()), &mut faults)
-    });
+    let needs_tls13 = config.agent.members_need_tls13;
+    let mut identities = [own, dialling].into_iter().flatten().flatten().map(|one| Identity { needs_tls13, ..one });
+    let trust = read_trust(config, digest, &mut faults);
     match identities.next() {
         Some(own) if faults.is_empty() => Ok(Files { own, dialling: identities.next(), trust }),
         _ => Err(faults),
     }
+}
+
+/// Reads the CAs and the revocation lists, if there are any. On failure, adds to `faults`.
+fn read_trust<'a>(config: &'a TlsConfig, digest: &mut Context, faults: &mut Vec<Fault>) -> Option<Trust<'a>> {
+    let ca_file = config.ca_file.as_deref()?;
+    let authorities = read("tls.ca_file", ca_file, Some(digest), pem::authorities);
+    let revoked = match config.crl_file.as_deref() {
+        Some(crl_file) => read("tls.crl_file", crl_file, None, pem::revocations),
+        None => Ok(Vec::new()),
+    };
+    let (authorities, revoked) = (or_fault(authorities, faults), or_fault(revoked, faults));
+    or_fault(Trust::new(ca_file, authorities?, revoked?, config.crl_file.as_deref()), faults)
+}
+
+/// Returns the versions of TLS that are spoken.
+pub(super) fn versions(needs_tls13: bool) -> &'static [&'static SupportedProtocolVersion] {
+    static ALL: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
+    if needs_tls13 { &ALL[..1] } else { &ALL }
 }
 
 /// Returns the value of `result`, or adds its error to `faults`.
@@ -316,6 +352,7 @@ pub(super) struct Identity {
     key_file: PathBuf,
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
+    needs_tls13: bool,
 }
 
 impl Identity {
@@ -330,7 +367,17 @@ impl Identity {
         let (cert_file, key_file) = files[0].clone().zip(files[1].clone())?;
         let chain = or_fault(read(keys[0], &cert_file, Some(&mut *digest), pem::certificates), faults);
         let key = or_fault(read(keys[1], &key_file, Some(digest), pem::private_key), faults);
-        Some(Identity { keys, cert_file, key_file, chain: chain?, key: key? })
+        Some(Identity { keys, cert_file, key_file, chain: chain?, key: key?, needs_tls13: false })
+    }
+
+    /// Makes a certificate for these hosts, which is in no file.
+    fn self_signed(keys: [&'static str; 2], hosts: &[String]) -> Result<Identity, Fault> {
+        let (certificate, key) = auto_encrypt::self_signed(hosts).map_err(|error| Fault {
+            cause: format!("is not set, and no certificate can be made: {error}"),
+            ..missing(keys[0])
+        })?;
+        let (cert_file, key_file) = Default::default();
+        Ok(Identity { keys, cert_file, key_file, chain: vec![certificate], key, needs_tls13: false })
     }
 
     fn presented<'a>(&'a self, authorities: &[Link<'a>], is_relay: bool, now: WallTime) -> PresentedChain<'a> {
@@ -368,19 +415,19 @@ impl Identity {
     fn client(&self, verifier: Arc<dyn ServerCertVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
         let wrong = |error: rustls::Error| self.wrong(&error);
         let config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+            .with_protocol_versions(versions(self.needs_tls13))
             .map_err(wrong)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
             .map_err(wrong)?;
-        Ok(TlsClient { config: Arc::new(config), verify_names })
+        Ok(TlsClient { config: Arc::new(config), verify_names, lacks_certificate: false })
     }
 
     fn server(&self, verifier: Option<Arc<dyn ClientCertVerifier>>) -> Result<TlsServer, Fault> {
         let wrong = |error: rustls::Error| self.wrong(&error);
         let builder = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+            .with_protocol_versions(versions(self.needs_tls13))
             .map_err(wrong)?;
         let builder = match &verifier {
             Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),

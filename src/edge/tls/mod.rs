@@ -1,5 +1,6 @@
 //! Loading and validation of TLS certificates, keys and revocation lists.
 
+mod auto_encrypt;
 pub(crate) mod expiry;
 mod handshake;
 mod lists;
@@ -14,3 +15,4 @@ mod tests;
 pub(in crate::edge) mod trust;
 pub(crate) mod validate;
 mod waiver;
+pub(in crate::edge) mod watched;

@@ -14,6 +14,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
+use crate::config::https::is_role_name;
 use crate::conn::Security;
 use crate::conn::sniff::{self, Transport};
 use crate::conn::tls::TlsClient;
@@ -226,6 +227,13 @@ impl PresentedChain<'_> {
         }
         let why = if let Error::InvalidCertificate(why) = error { Some(why) } else { None };
         match (why, purpose) {
+            (
+                Some(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }),
+                Purpose::Listen(Some(name)),
+            ) if !is_role_name(name) => self.fault(
+                format!("the certificate is not for {name}, which alone names a server"),
+                "have one made with that name in subjectAltName, or correct datacenter and domain",
+            ),
             (
                 Some(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }),
                 Purpose::Listen(Some(name)),

@@ -16,6 +16,7 @@ use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
 use crate::edge::enrolment::renew::RenewalResult;
 use crate::edge::tls::public::Reading;
+use crate::edge::tls::watched;
 use crate::server::io::{JobOutcome, NodeInput, ServerOrder, ServerReport};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
@@ -135,8 +136,8 @@ pub(crate) enum InboxMessage {
     SavedBeforeRestore { id: u64, result: Result<String, String> },
     /// An attempt to renew the certificate has ended.
     Renewed(RenewalResult),
-    /// The files of the HTTPS certificate from a public CA were read.
-    PublicCertificateRead(Box<Reading>),
+    /// The files of the HTTPS certificate from a public CA were read, and the others if they are watched.
+    CertificatesRead(Box<(Reading, Option<watched::Reading>)>),
     /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
     /// The files of `node.services_dir` were read again, or had these errors.

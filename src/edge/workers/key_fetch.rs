@@ -6,6 +6,7 @@ use std::{io, thread};
 use super::inbox::{InboxMessage, InboxSender};
 use crate::api::acl::jwt::keys::KeySource;
 use crate::base::service::Trust;
+use crate::edge::kubernetes::api_server::ApiServer;
 use crate::edge::node::{download, server_verifier, verifier_of};
 use crate::wire::pem;
 
@@ -27,7 +28,11 @@ pub(in crate::edge) fn start(source: KeySource, delay: Duration, inbox: &InboxSe
                 pem::certificates(given.as_bytes()).ok().and_then(verifier_of).ok_or("the CA is invalid".to_owned())
             }
         };
-        let result = source.fetch(|url| download(url, verifier, deadline));
+        let get = |url: &str| download(url, verifier, deadline);
+        let result = match ApiServer::of_this_pod() {
+            Some(server) => server.fetch_keys(&source, deadline, get),
+            None => source.fetch(get),
+        };
         inbox.tell(InboxMessage::KeysFetched(source, result))
     };
     thread::Builder::new().name("key-fetch".to_owned()).spawn(work).map(drop)

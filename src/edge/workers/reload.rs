@@ -11,12 +11,13 @@ pub use self::loading::ConfigSource;
 pub(in crate::edge) use self::loading::{ConfigReader, read_token};
 pub(crate) use self::loading::{LoadedConfig, ServiceFiles, relay_settings};
 use crate::config::Config;
-use crate::server::io::{NodeSetup, Relay, Reload, ServicesReload};
+use crate::server::io::{NodeSetup, Relay, Reload, ServicesReload, TlsReload};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::node::{self};
 use crate::edge::tls::load::TlsMaterial;
 use crate::edge::tls::validate::Fault;
+use crate::edge::tls::watched::Certificates;
 
 /// Maximum size of a token file, in bytes.
 pub(in crate::edge) const TOKEN_BYTES_MAX: u64 = 1024;
@@ -127,6 +128,20 @@ impl Reloader {
         let NodeSetup { id, secret, boot_id, .. } = NodeSetup::clone(relay.node.as_ref()?);
         relay.node = Some(in_force.node.as_ref()?.setup(&in_force.config, id, secret, boot_id));
         relay.node.clone()
+    }
+
+    /// Adopts renewed TLS files. Connections outlast that, unless a CA has been removed.
+    pub(in crate::edge) fn take_certificates(&mut self, Certificates { tls, consul }: Certificates) -> TlsReload {
+        let reload = TlsReload {
+            rpc_security: tls.rpc.clone(),
+            http_security: tls.http.clone(),
+            consul_security: consul,
+            certificates: tls.policy.clone(),
+            tls_changed: self.in_force.tls.authorities.iter().any(|old| !tls.authorities.contains(old)),
+            dial_tls: tls.dial.clone(),
+        };
+        self.in_force.tls = tls;
+        reload
     }
 
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs

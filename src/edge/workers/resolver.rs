@@ -20,7 +20,7 @@ pub(in crate::edge) const STACK_BYTES: usize = 256 * 1024;
 
 /// The addresses of a name, or the reason why it has none.
 pub(in crate::edge) type Addresses = Result<Vec<SocketAddr>, String>;
-/// A blocking lookup of a name. The ports in its result are ignored.
+/// A blocking lookup of a name. In its result, port 0 stands for the port of each request.
 pub(in crate::edge) type Lookup = fn(&str) -> Addresses;
 
 /// A request that waits for a lookup.
@@ -57,14 +57,26 @@ impl Resolver {
     /// # Errors
     /// Too many names are being resolved, or a thread cannot be spawned.
     pub(in crate::edge) fn resolve(&self, ticket: u64, name: &str, port: u16, timeout: Duration) -> Result<(), String> {
+        self.resolve_by((self.lookup, STACK_BYTES), ticket, name, port, timeout)
+    }
+
+    /// Like [`Resolver::resolve`], with another lookup and the size of its stack.
+    pub(in crate::edge) fn resolve_by(
+        &self,
+        (lookup, stack_bytes): (impl FnOnce(&str) -> Addresses + Send + 'static, usize),
+        ticket: u64,
+        name: &str,
+        port: u16,
+        timeout: Duration,
+    ) -> Result<(), String> {
         let mut waiting = lock(&self.waiting);
         if !waiting.contains_key(name) {
             if waiting.len() >= NAMES_MAX {
                 return Err("too many names wait to be resolved".to_owned());
             }
             let (resolver, name) = (self.clone(), name.to_owned());
-            let thread = thread::Builder::new().name("resolver".to_owned()).stack_size(STACK_BYTES);
-            let spawned = thread.spawn(move || resolver.run(&name));
+            let thread = thread::Builder::new().name("resolver".to_owned()).stack_size(stack_bytes);
+            let spawned = thread.spawn(move || resolver.reply_all(&name, &lookup(&name)));
             spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
         }
         let (requests, now) = (waiting.entry(name.to_owned()).or_default(), Instant::now());
@@ -73,13 +85,16 @@ impl Resolver {
         Ok(())
     }
 
-    /// Looks a name up, and replies to the requests that still wait for it.
-    fn run(&self, name: &str) {
-        let found = (self.lookup)(name);
+    /// Replies to the requests that still wait for a name.
+    fn reply_all(&self, name: &str, found: &Addresses) {
         let requests = lock(&self.waiting).remove(name);
         for request in requests.into_iter().flatten().filter(|request| Instant::now() < request.deadline) {
             let mut result = found.clone();
-            result.iter_mut().flatten().for_each(|address| address.set_port(request.port));
+            result
+                .iter_mut()
+                .flatten()
+                .filter(|address| address.port() == 0)
+                .for_each(|address| address.set_port(request.port));
             (self.reply)(request.ticket, result);
         }
     }

@@ -15,6 +15,7 @@ use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::conn::report::Cause;
 use crate::conn::tls::PeerCertificate;
+use crate::conn::tls::introduction::Introduction;
 use crate::server::conns::http_cache::bare_reply;
 use crate::server::conns::limits::{ClientKey, ConnCounts, OverLimitConns};
 use crate::server::io::{Listener, Settings};
@@ -112,6 +113,9 @@ impl Connections {
         if listener == Listener::ConsulHttps && settings.consul_security.tls.is_none() {
             return self.table.refuse(id, None);
         }
+        if settings.shuts(listener) {
+            return self.table.refuse(id, None);
+        }
         let proxied = settings.proxy_protocol_from.iter().any(|network| network.contains(peer.ip()));
         let mut place = if proxied { ClientKey::Unnamed(peer.ip()) } else { ClientKey::Address(peer.ip()) };
         if !self.counts(listener).enter(&place) && !self.admit_over_limit(now, outputs, id, listener, &mut place) {
@@ -176,10 +180,11 @@ impl Connections {
         id: ConnId,
         certificate: Option<&PeerCertificate>,
     ) {
+        let names = self.table.conn(id).and_then(Conn::peer_names);
         let Some(info) = self.info_mut(id) else { return };
         // The names that Consul's CA has signed grant no role here.
         let certificate = certificate.filter(|_| info.via != ConnOrigin::Accepted(Listener::ConsulHttps));
-        let tls_names = certificate.map(|certificate| certificate.names.clone());
+        let tls_names = certificate.and(names);
         let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), ..Provenance::default() };
         info.caller = Arc::new(Caller { tls_names, provenance, ..(*info.caller).clone() });
         let name = certificate.and_then(|certificate| certificate.counted_name.clone());
@@ -187,6 +192,23 @@ impl Connections {
             let (listener, place) = (*listener, ClientKey::Certificate(info.peer.ip(), name));
             self.count_under(now, outputs, id, listener, place);
         }
+    }
+
+    /// Gives these names to the connection of a client that has shown a token in place of a certificate.
+    pub(in crate::server) fn set_introduced(
+        &mut self,
+        id: ConnId,
+        names: Arc<[String]>,
+        shown: (Introduction, Instant),
+    ) {
+        let Some(info) = self.info_mut(id) else { return };
+        info.caller = Arc::new(Caller { tls_names: Some(names), ..(*info.caller).clone() });
+        info.introduced = Some(Box::new(shown));
+    }
+
+    /// Returns what such a client has shown, and the time of its next check.
+    pub(in crate::server) fn introduced(&mut self, id: ConnId) -> Option<&mut (Introduction, Instant)> {
+        self.info_mut(id)?.introduced.as_deref_mut()
     }
 
     /// Counts a connection under the node that it is bound to, instead of its address.

@@ -101,13 +101,17 @@ pub(in crate::server) fn open(
         ConnOrigin::Raft(_) | ConnOrigin::Accepted(_) => None,
         ConnOrigin::Pool(address) | ConnOrigin::Node(_, address) => servers.region_of(address),
     };
-    let name = format!("server.{}.nomad", region.unwrap_or(&settings.region));
+    let name = settings.tls.server_name(region.unwrap_or(&settings.region));
     let tls = settings.dial_tls.as_ref().map(|tls| (tls, name.as_str()));
     let conn = match via {
         ConnOrigin::Raft(_) => Conn::dial_raft(now, limits, tls),
         ConnOrigin::Pool(_) => Conn::dial_mux(now, limits, tls),
         ConnOrigin::Node(..) => Conn::dial_for_node(now, limits, tls),
         ConnOrigin::Accepted(_) => return None,
+    };
+    let conn = match settings.introduction() {
+        Some(introduction) => conn.introduced_as(introduction),
+        None => conn,
     };
     let conn = if settings.relay.as_ref().is_some_and(|relay| relay.keys.proxy_protocol) {
         let client = match via {

@@ -29,6 +29,7 @@ use crate::base::slab::Key;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::report::{Cause, Report};
 use crate::conn::table::Table;
+use crate::conn::tls::introduction::Introduction;
 use crate::conn::{Conn, Limits, Protocol};
 use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
@@ -73,6 +74,8 @@ pub(super) struct ConnInfo {
     owner_uid: Option<u32>,
     /// Whether the peer has come to the Consul port from `consul.local_networks`, and not through a balancer.
     is_in_local_network: bool,
+    /// What a client without a certificate has shown, and the time from which that must be checked again.
+    introduced: Option<Box<(Introduction, Instant)>>,
     pub(super) node: Option<Arc<str>>,
     pub(super) busy: BusyStreams,
     /// The key that the connection is counted under; `None` for dialled and local connections.
@@ -105,6 +108,7 @@ impl ConnInfo {
             caller: Arc::new(Caller::at(peer)),
             owner_uid: None,
             is_in_local_network: false,
+            introduced: None,
             node: None,
             busy: BusyStreams::default(),
             client_key: place,

@@ -17,6 +17,7 @@ use crate::conn::{Event, Protocol, table};
 use crate::server::Server;
 use crate::server::conns::{ConnOrigin, StreamUse, dials};
 use crate::server::context::context;
+use crate::server::enrolment::auto_encrypt;
 use crate::server::enrolment::guard::close_revoked;
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
@@ -127,6 +128,12 @@ impl Server {
         if self.conns.is_provisional(id) && !self.admit_provisional(now, id, &event) {
             return;
         }
+        if self.settings.tls.agent.admits_clients
+            && matches!(event, Event::Call(_) | Event::Streaming { .. })
+            && !auto_encrypt::may_call(context!(self, now), id)
+        {
+            return;
+        }
         if let Event::Protocol(protocol) = event {
             self.note_peer(now, id, protocol);
         }
@@ -150,6 +157,7 @@ impl Server {
                 self.conns.on_secured(now, &mut self.outputs, id, certificate.as_deref());
                 close_revoked(context!(self, now), self.enrolled.as_mut(), &[id]);
             }
+            Event::Introduced(client) => auto_encrypt::on_introduced(context!(self, now), id, *client),
             Event::Call(call) => match self.conns.represented_node(id) {
                 None => self.on_call(now, id, call),
                 Some(node_id) => self.on_call_for_node(now, id, node_id, call),

@@ -45,7 +45,7 @@ use super::Server;
 use super::context::context;
 use super::dns::Client;
 use super::forwarding::SHARED_A_STEP;
-use super::io::{Input, Output, Reload, ServerOrder};
+use super::io::{Input, Output, Reload, ServerOrder, TlsReload};
 use super::lookups::Lookups;
 use super::relay::role::RelayRole;
 use super::report::stats;
@@ -115,6 +115,7 @@ impl Server {
             Input::NoKey { error } => self.keys.on_no_key(&error),
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
+            Input::Certificates(tls) => self.on_certificates(now, *tls),
             Input::ReloadEnded(result) => {
                 self.health.observations.has_refused_reload = result.is_err();
                 self.health.check_soon();
@@ -262,13 +263,8 @@ impl Server {
         self.settings.config = self.settings.reloaded(&reload.config);
         Arc::make_mut(&mut self.ctx.server).config.clone_from(&self.settings.config);
         self.conns.set_limits(&self.settings);
-        self.settings.rpc_security = reload.rpc_security;
-        self.settings.http_security = reload.http_security;
-        self.settings.consul_security = reload.consul_security;
-        self.settings.dial_tls = reload.dial_tls;
-        self.update_expiry_waiver();
-        self.settings.certificates = reload.certificates;
-        self.with_streams(now, ServedStreams::end_revoked);
+        let Reload { rpc_security, http_security, consul_security, certificates, tls_changed, dial_tls, .. } = reload;
+        let tls = TlsReload { rpc_security, http_security, consul_security, certificates, tls_changed, dial_tls };
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
             if old.token != new.token && self.forwarding.accepted_token.is_none() {
                 self.forwarding.stamps.token_changed();
@@ -280,8 +276,7 @@ impl Server {
             self.with_relay(now, RelayRole::reload);
         }
         self.tasks.backups.set(now, self.settings.backup_every, self.settings.backup_keep);
-        self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
-        self.peers.machine.on_security(now, &self.settings.rpc_security);
+        self.on_certificates(now, tls);
         self.reload_keys(now);
         self.dns.recursors.on_reload();
         self.reload_dns_token(now, reload.dns_token, false);
@@ -292,6 +287,18 @@ impl Server {
             }
             enrolled.renewer.on_reload(now, held);
         }
+    }
+
+    fn on_certificates(&mut self, now: Instant, tls: TlsReload) {
+        self.settings.rpc_security = tls.rpc_security;
+        self.settings.http_security = tls.http_security;
+        self.settings.consul_security = tls.consul_security;
+        self.settings.dial_tls = tls.dial_tls;
+        self.update_expiry_waiver();
+        self.settings.certificates = tls.certificates;
+        self.with_streams(now, ServedStreams::end_revoked);
+        self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, tls.tls_changed);
+        self.peers.machine.on_security(now, &self.settings.rpc_security);
     }
 
     /// Measures the time since the previous input, for all that must tell a stall of the process from silence. Runs

@@ -1,5 +1,6 @@
 //! The parts that only a process uses whose certificate is from the cluster's own CA.
 
+pub(in crate::server) mod auto_encrypt;
 pub(in crate::server) mod guard;
 mod rate_limit;
 pub(in crate::server) mod renewal;

@@ -228,6 +228,8 @@ pub enum Input<'a> {
     LogLine(Arc<LogLine>),
     /// New settings that can change while running (SIGHUP).
     Reload(Box<Reload>),
+    /// Renewed TLS files have been read, and no other setting.
+    Certificates(Box<TlsReload>),
     /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
     /// restart, or the reason for which it was refused.
     ReloadEnded(Result<Vec<String>, String>),
@@ -281,6 +283,17 @@ pub struct LogLine {
     pub text: String,
     /// File and line.
     pub(crate) location: Option<String>,
+}
+
+/// The TLS settings that take the place of the present ones. The fields are those of [`Reload`].
+#[derive(Debug)]
+pub struct TlsReload {
+    pub(crate) rpc_security: Security,
+    pub(crate) http_security: Security,
+    pub(crate) consul_security: Security,
+    pub(crate) certificates: crate::api::CertificatePolicy,
+    pub(crate) tls_changed: bool,
+    pub(crate) dial_tls: Option<TlsClient>,
 }
 
 /// The settings that SIGHUP reloads.
@@ -373,6 +386,8 @@ pub struct TlsStatus {
     pub(crate) bars_membership: bool,
     /// Whether the certificate is renewed automatically.
     pub(crate) is_enrolled: bool,
+    /// Whether the present contents of the files are refused, so that earlier ones stay in use.
+    pub(crate) has_refused_files: bool,
     /// The HTTPS certificate from a public CA.
     pub(crate) public: PublicCertificateStatus,
 }

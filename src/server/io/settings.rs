@@ -13,11 +13,12 @@ use crate::base::id::ReplicaId;
 use crate::base::secret::Token;
 use crate::config::{Config, RelayConfig};
 use crate::conn::tls::TlsClient;
+use crate::conn::tls::introduction::Introduction;
 use crate::conn::{self, Security};
 use crate::mux::session;
 use crate::wire::raft::{KeyFile, SecretFile};
 
-use super::ClusterFile;
+use super::{ClusterFile, Listener};
 
 /// Incomplete requests of all streams of a connection together.
 const PARTIAL_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -173,6 +174,25 @@ impl Settings {
     pub(in crate::server) fn stand_in_token(&self) -> Option<&Token> {
         let relay = self.relay.as_ref().filter(|relay| self.is_open && relay.token.0.is_empty())?;
         Some(&relay.node.as_ref()?.secret)
+    }
+
+    /// Returns what an agent without a certificate shows to servers. As in Consul, the default token stands in for its own.
+    pub(in crate::server) fn introduction(&self) -> Option<Introduction> {
+        self.dial_tls.as_ref().filter(|tls| tls.lacks_certificate)?;
+        let node = self.relay.as_ref().and_then(|relay| relay.node.as_ref());
+        let mut tokens = node.into_iter().flat_map(|node| [&node.agent_token, &node.default_token]);
+        let token = tokens.find(|token| !token.0.is_empty()).cloned().unwrap_or_default();
+        Some(Introduction { node: self.name.clone(), token })
+    }
+
+    /// Whether a listener refuses every caller: it would bypass Consul's TLS, and nobody has asked for its port.
+    pub(in crate::server) fn shuts(&self, listener: Listener) -> bool {
+        self.tls.agent.shuts_own_ports
+            && match listener {
+                Listener::Rpc => self.is_relay() && self.listen_rpc.port() == 0,
+                Listener::Http => self.listen_http.port() == 0,
+                _ => false,
+            }
     }
 
     /// Returns the settings that follow from the configuration alone.

@@ -190,7 +190,7 @@ impl Peers {
     }
 
     /// Whether a replica has a vote.
-    pub(super) fn is_voter(&self, replica: u64) -> bool {
+    pub(in crate::server) fn is_voter(&self, replica: u64) -> bool {
         self.members.as_ref().is_some_and(|members| members.voters.contains(&ReplicaId(replica)))
     }
 

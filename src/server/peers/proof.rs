@@ -82,6 +82,8 @@ pub(super) struct Proofs {
     admit: Admit,
     /// Whether the cluster is bootstrapped by several servers.
     names_others: bool,
+    /// Whether a server's certificate counts as proof, where the links demand one.
+    takes_certificate: bool,
     by_certificate: bool,
     /// Whether the first secret is required of every server at once. With a shared log, a leader that has a configured
     /// secret and no stored one has succeeded lost members, who would never confirm it.
@@ -102,6 +104,7 @@ impl std::fmt::Debug for Proofs {
 impl Proofs {
     pub(super) fn new(settings: &Settings) -> Proofs {
         let ClusterSecrets { kept, given } = settings.cluster_secrets.clone();
+        let names_others = settings.bootstrap_expect != 1 || settings.enrolment.is_some();
         let mut proofs = Proofs {
             own_id: settings.server_id.clone(),
             entropy: hmac::Key::new(hmac::HMAC_SHA256, &settings.entropy.0),
@@ -111,7 +114,11 @@ impl Proofs {
             keeping: None,
             given,
             admit: settings.admit,
-            names_others: settings.bootstrap_expect != 1 || settings.enrolment.is_some(),
+            names_others,
+            takes_certificate: match settings.like_consul.has_consul_membership {
+                true => settings.admit != Admit::File,
+                false => names_others,
+            },
             by_certificate: false,
             has_cluster: !settings.cluster.cluster_id.is_empty(),
             members: None,
@@ -122,9 +129,10 @@ impl Proofs {
     }
 
     /// Applies the links' TLS settings. If each peer must present a server certificate of the region, that counts as
-    /// proof, except on a server configured to run alone.
+    /// proof, except on a server configured to run alone. Under `holdfastd agent`, the exception is a server that has a
+    /// gossip key, which demands both.
     pub(super) fn on_security(&mut self, security: &Security) {
-        self.by_certificate = self.names_others && security.raft_name.is_some();
+        self.by_certificate = self.takes_certificate && security.raft_name.is_some();
     }
 
     /// Returns unpredictable bytes, derived from the process's entropy and the label `what`.

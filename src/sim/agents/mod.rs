@@ -168,6 +168,7 @@ impl Machine {
             service_token: None,
             intro_token: None,
             default_token: Token::default(),
+            agent_token: Token::default(),
             dns_token: Token::default(),
             maintenance: Vec::new(),
             instances: Vec::new(),

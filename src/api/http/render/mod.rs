@@ -9,6 +9,7 @@ mod nomad;
 mod session;
 mod var;
 
+use crate::base::health::NOT_VOTING;
 use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, unknown_method};
@@ -147,7 +148,10 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
             Ok(agent::health(if is_available { Ok(&causes) } else { Err(&causes) }, client, pretty))
         }
         Rendering::Ready => Ok(match causes(body, "")? {
-            (_, true) => text_reply(200, "ok"),
+            (_, true) => match HealthResponse::from_bytes(body)?.conditions.iter().find(|it| it.name == NOT_VOTING) {
+                Some(condition) => text_reply(503, &condition.cause),
+                None => text_reply(200, "ok"),
+            },
             (causes, false) => text_reply(503, &causes),
         }),
         Rendering::Members => agent::members(body, pretty),

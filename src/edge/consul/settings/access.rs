@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::read::{Given, Reader};
-use super::table::{Mode, ONLY_HTTPS, Verdict};
+use super::table::{Mode, Verdict};
 use crate::base::secret::Token;
 use crate::config::consul::{ConsulTls, GivenSecrets, parse_flag};
 use crate::edge::workers::reload::TOKEN_BYTES_MAX;
@@ -97,11 +97,15 @@ impl Reader {
         Token(self.value(path, "a token's secret, without spaces", checked).unwrap_or_default())
     }
 
-    /// Returns the setting that demands a certificate of each client of HTTPS. A value that is no boolean demands one.
-    fn client_demand(&self) -> Option<Given> {
+    /// Returns the setting that demands a certificate of each client of a port, given the port's own two settings. A
+    /// value that is no boolean demands one.
+    pub(super) fn demand(&self, own: &str, older: &str) -> Option<Given> {
         let is_on = |given: &Given| parse_flag(&given.text) != Some(false);
-        let older = self.get("verify_incoming_https").filter(is_on);
-        self.get("tls.https.verify_incoming").or(older).or(self.get("tls.defaults.verify_incoming")).filter(is_on)
+        self.get(own).or(self.get(older).filter(is_on)).or(self.get("tls.defaults.verify_incoming")).filter(is_on)
+    }
+
+    fn client_demand(&self) -> Option<Given> {
+        self.demand("tls.https.verify_incoming", "verify_incoming_https")
     }
 
     fn file_of(&mut self, given: &Given) -> PathBuf {
@@ -115,21 +119,17 @@ impl Reader {
 
     /// Returns the addresses and the files of the HTTPS port, if it is on and can be served as Consul does.
     pub(super) fn https(&mut self) -> Option<(Vec<SocketAddr>, ConsulTls)> {
-        let files @ [cert, key, ca] = ["tls.https.cert_file", "tls.https.key_file", "tls.https.ca_file"];
+        let [cert, key, ca] = ["tls.https.cert_file", "tls.https.key_file", "tls.https.ca_file"];
         let addresses = self.listeners("https", 0).addresses;
-        let Some(port) = self.get("ports.https").filter(|_| !addresses.is_empty()) else {
-            for given in files.map(|path| self.all(path)).concat() {
-                if self.mode == Mode::Agent {
-                    self.lose(&given, ONLY_HTTPS.0, ONLY_HTTPS.1);
-                }
-            }
-            return None;
-        };
-        let Some((cert, key)) = self.get(cert).zip(self.get(key)) else {
-            let why = "the port is served only with a certificate in cert_file and key_file; auto_encrypt gives none";
+        let port = self.get("ports.https").filter(|_| !addresses.is_empty())?;
+        let pair = self.get(cert).zip(self.get(key));
+        // Only `holdfastd agent` takes that setting, and then signs a certificate itself.
+        if pair.is_none() && !self.is_on("auto_encrypt.tls") {
+            let why = "the port is served only with a certificate in cert_file and key_file";
+            let why = if self.mode == Mode::Join { &format!("{why}; auto_encrypt gives none") } else { why };
             self.lose(&port, Verdict::Changed, why);
             return None;
-        };
+        }
         let client_ca_file = match (self.client_demand(), self.get(ca)) {
             (None, _) => None,
             (Some(_), Some(ca)) => Some(self.file_of(&ca)),
@@ -140,7 +140,7 @@ impl Reader {
                 return None;
             }
         };
-        let (cert_file, key_file) = (Some(self.file_of(&cert)), Some(self.file_of(&key)));
+        let (cert_file, key_file) = pair.map(|(cert, key)| (self.file_of(&cert), self.file_of(&key))).unzip();
         Some((addresses, ConsulTls { cert_file, key_file, client_ca_file }))
     }
 

@@ -1,20 +1,23 @@
 //! Translates the command line and the files of `consul agent` into holdfast's configuration keys.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::flags::CommandLine;
+use super::members::Use;
 use super::process::Process;
 use super::read::Reader;
 use super::table::Verdict;
 use super::values::{ConsulSettings, quoted};
 use crate::base::secret::{self, Token};
-use crate::config::Overrides;
 use crate::config::consul::{ConsulSources, FormerAgent, GivenSecrets, JoinPorts, OPEN};
+use crate::config::pods::PodQuery;
+use crate::config::{AgentTls, Overrides};
 use crate::edge::consul::gossip_key::GossipKey;
 use crate::edge::consul::server_dir::{AGENT_DIR, OWN_DIR};
 use crate::edge::net::interfaces::InterfaceAddress;
-use crate::edge::node::services_dir;
+use crate::edge::node::{servers_file, services_dir};
+use crate::edge::storage::cluster_file;
 
 /// The configuration of the process.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +29,7 @@ pub(in crate::edge) struct Translation {
     /// The origin of the key in `secrets`, which the start must store.
     pub(in crate::edge) gossip_key: GossipKey,
     pub(in crate::edge) sources: ConsulSources,
+    pub(in crate::edge) pod_queries: Vec<PodQuery>,
     /// Consul's data directory, unless the data is temporary.
     pub(in crate::edge) former: Option<FormerAgent>,
     /// The agent's part of `LikeConsul`, if the process is `holdfastd agent`: whether it has ACLs, and its ports.
@@ -39,7 +43,7 @@ pub(in crate::edge) struct Translation {
 /// The settings, and the keys that they have become so far.
 struct Translator<'a> {
     consul: &'a ConsulSettings,
-    is_dev: bool,
+    line: &'a CommandLine,
     keys: Vec<String>,
     warnings: Vec<String>,
 }
@@ -57,15 +61,17 @@ pub(in crate::edge) fn translate(
         skipped.iter().map(|path| format!("{} is not read: its name must end with .hcl or .json", secret::path(path)));
     let consul = &ConsulSettings::of(Reader::of_agent(line, &files, interfaces));
     let ConsulSettings { is_server, acls, process, .. } = consul;
-    let mut it = Translator { consul, is_dev: line.is_dev, keys: Vec::new(), warnings: warnings.collect() };
+    let mut it = Translator { consul, line, keys: Vec::new(), warnings: warnings.collect() };
     let mut errors = Vec::new();
     it.agent_keys();
+    let agent_tls = it.tls_keys();
     let data_dir: Option<PathBuf> = consul.data_dir.clone().filter(|_| !line.is_dev);
     errors.extend((data_dir.is_none() && !line.is_dev).then(|| "-data-dir is needed, unless -dev is given".to_owned()));
     if let Some(own) = data_dir.as_ref().map(|dir| dir.join(OWN_DIR)) {
         let (key, dir) = if *is_server { ("data_dir", own) } else { ("node.state_dir", own.join(AGENT_DIR)) };
         it.set(key, quoted(&dir.to_string_lossy()));
     }
+    errors.extend(it.dead_end(data_dir.as_deref()));
     let (persists_tokens, persists_gossip_keys) = (acls.persists_tokens, process.persists_gossip_keys);
     let former = data_dir.map(|data_dir| FormerAgent { data_dir, persists_tokens, persists_gossip_keys });
     let gossip_key = GossipKey::find(process.gossip_key.as_deref(), former.as_ref(), *is_server);
@@ -92,10 +98,18 @@ pub(in crate::edge) fn translate(
     let local = acls.local.in_force(&Default::default());
     let (cluster, consul, dns) = (gossip_key.key.clone(), Token(local.default), Token(local.dns));
     Ok(Translation {
-        overrides: Overrides { set: set.collect(), log, dev: line.is_dev, awaits_join: true, ..Overrides::default() },
+        overrides: Overrides {
+            set: set.collect(),
+            log,
+            dev: line.is_dev,
+            awaits_join: true,
+            agent_tls,
+            ..Overrides::default()
+        },
         is_server: *is_server,
         secrets: GivenSecrets { cluster, consul, dns, ..acls.secrets.clone() },
         sources: line.sources.clone(),
+        pod_queries: process.pod_queries.clone(),
         gossip_key,
         former,
         as_consul: Some((acls.is_enabled, process.ports)),
@@ -119,7 +133,8 @@ impl Translator<'_> {
             value.iter().for_each(|value| self.set(key, quoted(value)));
         }
         agent.meta.iter().for_each(|(key, value)| self.set(&format!("node.meta.{key}"), quoted(value)));
-        let address = agent.address.or((self.is_dev && !agent.names_address).then_some(Ipv4Addr::LOCALHOST.into()));
+        let address =
+            agent.address.or((self.line.is_dev && !agent.names_address).then_some(Ipv4Addr::LOCALHOST.into()));
         address.iter().for_each(|address| self.set("node.address", address));
         agent.tls.files().for_each(|(key, file)| self.set(key, quoted(&file.to_string_lossy())));
         for (key, value) in [
@@ -142,9 +157,51 @@ impl Translator<'_> {
         agent.process.limits.iter().for_each(|(key, value)| self.set(key, value));
     }
 
+    /// Whether `--set` has a key that begins with one of these texts.
+    fn sets_any(&self, starts: &[&str]) -> bool {
+        let mut keys = self.line.set.iter().filter_map(|set| set.split());
+        keys.any(|(key, _)| starts.iter().any(|start| key.starts_with(start)))
+    }
+
+    fn sets_tls_rpc(&self) -> bool {
+        let last = |name: &str| self.line.set.iter().filter_map(|set| set.split()).rfind(|(key, _)| *key == name);
+        last("tls.rpc").is_some_and(|(_, value)| value == "true")
+            && last("tls.rpc_upgrade_mode").is_none_or(|(_, value)| value == "false")
+    }
+
+    fn tls_keys(&mut self) -> AgentTls {
+        let members = &self.consul.members;
+        // Files that Consul's settings only offer give way to holdfast's own keys.
+        if members.level == Use::Offered && self.sets_any(&["tls."]) {
+            return AgentTls { domain: None, is_only_offered: false, ..members.agent.clone() };
+        }
+        members.keys.iter().for_each(|(key, value)| self.set(key, value));
+        members.agent.clone()
+    }
+
+    /// Returns an error if the process would wait for ever, because only a provider that is lost names its servers.
+    fn dead_end(&self, data_dir: Option<&Path>) -> Option<String> {
+        let ConsulSettings { process, is_server, findings, .. } = self.consul;
+        let knows_cluster = |own: PathBuf| match is_server {
+            // The start itself reports a file that cannot be read.
+            true => cluster_file::read(&own).map_or(true, |file| !file.cluster_id.is_empty()),
+            false => servers_file::saved(&own.join(AGENT_DIR), &[]).is_some(),
+        };
+        if !process.names_provider
+            || !process.join.is_empty()
+            || process.founders == 1
+            || self.sets_any(&["cluster.join", "cluster.engine", "relay.servers"])
+            || data_dir.is_some_and(|dir| knows_cluster(dir.join(OWN_DIR)))
+        {
+            return None;
+        }
+        let lost = findings.iter().find(|it| it.verdict == Verdict::Lost && it.place.subject.ends_with("_join"))?;
+        Some(lost.place.message(&format!("no other address leads to a server: {}", lost.detail)))
+    }
+
     fn server_keys(&mut self, has_key: bool, had_key: bool) -> Result<(), String> {
         let ConsulSettings { address, acls, process: Process { bind, ports, join, founders, .. }, .. } = self.consul;
-        let bind = bind.unwrap_or(if self.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }.into());
+        let bind = bind.unwrap_or(if self.line.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }.into());
         self.set("listen.rpc", SocketAddr::new(bind, ports.server));
         if ports.gossip != JoinPorts::default().gossip {
             self.set("listen.join", SocketAddr::new(bind, ports.gossip));
@@ -174,10 +231,11 @@ impl Translator<'_> {
             self.warnings.push(text.to_owned());
         }
         // A single server may name itself, or its clients, in a join list that all share.
-        if acls.is_enabled && !has_key && !had_key && *founders != 1 {
+        let has_tls = self.consul.members.level == Use::Required || self.sets_tls_rpc();
+        if acls.is_enabled && !has_key && !had_key && !has_tls && *founders != 1 {
             return Err(
-                "several servers with ACLs need the setting encrypt, or anybody could join as a server and read \
-                        every token: give all of them one key from \"openssl rand -base64 32\""
+                "several servers with ACLs need the setting encrypt, or TLS with verify_incoming, or anybody could join as \
+                 a server and read every token: give all of them one key from \"openssl rand -base64 32\""
                     .to_owned(),
             );
         }
@@ -197,11 +255,8 @@ impl Translator<'_> {
         if process.founders > 0 {
             return Err("-bootstrap and -bootstrap-expect need -server".to_owned());
         }
-        if !process.join.is_empty() {
+        if !process.join.is_empty() || process.names_provider {
             return Ok(());
-        }
-        if process.has_join_list {
-            return Err("an agent without -server needs a server in -retry-join".to_owned());
         }
         if acls.is_enabled && acls.secrets.recovery.0.is_empty() {
             return Err("with ACLs, a client needs -retry-join, or acl.tokens.agent_recovery for agent/join".to_owned());

@@ -8,8 +8,13 @@ use super::table::Verdict;
 use crate::base::time::{format_duration, parse_go_duration};
 use crate::config::CONSUL_VALUE_BYTES_MAX;
 use crate::config::consul::JoinPorts;
+use crate::config::pods::PodQuery;
 use crate::edge::consul::gossip_key;
+use crate::edge::kubernetes::api_server::ApiServer;
 
+/// The text by which Consul tells a provider from an address.
+const PROVIDER: &str = "provider=";
+const OUTSIDE_POD: &str = "provider=k8s works only in a pod that has its service account's token";
 /// The least value of `locks.min_ttl`.
 const TTL_MIN: Duration = Duration::from_secs(2);
 
@@ -20,8 +25,10 @@ pub(super) struct Process {
     pub(super) ports: JoinPorts,
     /// The addresses of the servers to join.
     pub(super) join: Vec<String>,
-    /// Whether the settings have a list to join, if only with entries that are lost.
-    pub(super) has_join_list: bool,
+    /// The selections of pods, whose host names are among those addresses.
+    pub(super) pod_queries: Vec<PodQuery>,
+    /// Whether an entry of the list names a provider. It is lost unless it is among the selections.
+    pub(super) names_provider: bool,
     /// The number of servers that found the cluster; 0 if this process waits for one.
     pub(super) founders: u8,
     /// The key of `encrypt`, in hexadecimal.
@@ -54,11 +61,13 @@ impl Reader {
             self.value("bootstrap_expect", "a number from 0 to 7", |text| text.parse().ok().filter(|it| *it <= 7));
         let is_alone = self.is_on("bootstrap") || (self.is_dev && is_server);
         let key = "16, 24 or 32 bytes in Base64, as \"consul keygen\" prints";
+        let (join, pod_queries) = self.join_list(ports);
         Process {
             bind: is_server.then(|| self.address("bind_addr")).flatten(),
             ports,
-            join: self.join_list(ports),
-            has_join_list: self.get("retry_join").is_some(),
+            join,
+            pod_queries,
+            names_provider: self.all("retry_join").iter().any(|given| given.text.contains(PROVIDER)),
             founders: count.filter(|count| *count > 0).unwrap_or(is_alone.into()),
             gossip_key: self.value("encrypt", key, gossip_key::decode),
             persists_gossip_keys: !self.is_on("disable_keyring_file"),
@@ -76,11 +85,18 @@ impl Reader {
         self.value(path, "a port from 1 to 65535", |text| text.parse().ok().filter(|port| *port > 0)).unwrap_or(default)
     }
 
-    fn join_list(&mut self, ports: JoinPorts) -> Vec<String> {
-        let mut found = Vec::new();
+    fn join_list(&mut self, ports: JoinPorts) -> (Vec<String>, Vec<PodQuery>) {
+        let (mut found, mut queries) = (Vec::new(), Vec::new());
         for given in self.all("retry_join") {
-            if given.text.contains("provider=") {
-                self.lose(&given, Verdict::Lost, "no cloud is asked for the servers; write their names");
+            if given.text.contains(PROVIDER) {
+                match PodQuery::parse(&given.text, ports) {
+                    Ok(_) if ApiServer::of_this_pod().is_none() => self.lose(&given, Verdict::Lost, OUTSIDE_POD),
+                    Ok(query) => {
+                        found.push(format!("{}:{}", query.host(), ports.server));
+                        queries.push(query);
+                    }
+                    Err(why) => self.lose(&given, Verdict::Lost, why),
+                }
                 continue;
             }
             for word in self.evaluated(&given, Verdict::Refused).unwrap_or_default().split_whitespace() {
@@ -94,7 +110,7 @@ impl Reader {
                 }
             }
         }
-        found
+        (found, queries)
     }
 
     fn limits(&mut self) -> Vec<(&'static str, String)> {

@@ -183,13 +183,11 @@ const KEY_FILE: Ruling = (Taken, "consul.key_file, for the HTTPS port");
 const CA_FILE: Ruling = (Taken, "consul.client_ca_file, if the HTTPS port demands certificates");
 const TLS_VERSIONS: Ruling = (Changed, "the HTTPS port takes TLS 1.2 and 1.3");
 const OLD_TLS: &[&str] = &["tls10", "tls11", "tls12", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLS_AUTO"];
-pub(super) const ONLY_HTTPS: Ruling = (Lost, "holdfastd agent has TLS only at its HTTPS port");
+const MEMBER_TLS: Ruling = (Taken, "the table tls, for the traffic between the members");
+const OWN_CHOICE: Ruling = (Lost, "holdfast chooses its ciphers itself, and reads CAs only from one file");
 const MISSPELT: Ruling = (Protection, "Consul has no such setting; correct the name of this protection");
-const NO_TLS: Ruling = (
-    Protection,
-    "holdfastd agent verifies no certificates, and does not start without this protection; set up a cluster with TLS \
-     by \"holdfast init\" and \"holdfast join\", as holdfast-from-consul(7) shows",
-);
+const NO_AUTO_CONFIG: Ruling =
+    (Protection, "holdfast does not start without this protection; give the clients certificates instead");
 const NO_FILTER: Ruling = (
     Protection,
     "holdfast has no such restriction, and does not start without it; remove the setting, and use ACLs or a firewall",
@@ -351,20 +349,34 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("tls.https.cert_file", Text, CERT_FILE).older(&["tls.defaults.cert_file", "cert_file"]),
     row("tls.https.key_file", Text, KEY_FILE).older(&["tls.defaults.key_file", "key_file"]),
     row("tls.https.ca_file", Text, CA_FILE).older(&["tls.defaults.ca_file", "ca_file"]),
-    row("tls.https.verify_incoming", Flag, CA_FILE).agent(NO_TLS),
-    row("verify_incoming_https", Flag, CA_FILE).agent(NO_TLS),
-    row("tls.defaults.verify_incoming", Flag, CA_FILE).agent(NO_TLS).older(&["verify_incoming"]),
-    row("tls.https.tls_min_version", Text, TLS_VERSIONS).agent(ONLY_HTTPS)
+    row("tls.https.verify_incoming", Flag, CA_FILE),
+    row("verify_incoming_https", Flag, CA_FILE),
+    row("tls.defaults.verify_incoming", Flag, CA_FILE).older(&["verify_incoming"]),
+    row("tls.https.tls_min_version", Text, TLS_VERSIONS).agent((Taken, "the versions of TLS"))
         .older(&["tls.defaults.tls_min_version", "tls_min_version"]).off(OLD_TLS),
-    row("tls.defaults.verify_*", Block, CERTIFICATE).agent(NO_TLS).older(&["verify_*"]),
-    row("tls.https.verify_*", Block, CERTIFICATE).agent(NO_TLS),
-    row("tls.internal_rpc.verify_*", Block, CERTIFICATE).agent(NO_TLS),
-    row("tls", Block, CERTIFICATE).agent(ONLY_HTTPS).older(&["tls_*", "ca_path", "server_name"]),
-    row("auto_encrypt.tls", Flag, CERTIFICATE).agent(NO_TLS),
-    row("auto_encrypt.allow_tls", Flag, CERTIFICATE).agent(NO_TLS),
-    row("auto_encrypt", Block, CERTIFICATE),
-    row("auto_config.enabled", Flag, CERTIFICATE).agent(NO_TLS),
-    row("auto_config.authorization.enabled", Flag, CERTIFICATE).agent(NO_TLS),
+    row("tls.https.verify_outgoing", Flag, CERTIFICATE).agent((Unneeded, "checks verify their servers by default")),
+    row("tls.internal_rpc.ca_file", Text, CERTIFICATE).agent(MEMBER_TLS),
+    row("tls.internal_rpc.cert_file", Text, CERTIFICATE).agent(MEMBER_TLS),
+    row("tls.internal_rpc.key_file", Text, CERTIFICATE).agent(MEMBER_TLS),
+    row("tls.internal_rpc.tls_min_version", Text, CERTIFICATE).agent(MEMBER_TLS).off(OLD_TLS),
+    row("tls.internal_rpc.verify_incoming", Flag, CERTIFICATE).agent(MEMBER_TLS),
+    row("verify_incoming_rpc", Flag, CERTIFICATE).agent(MEMBER_TLS),
+    row("tls.internal_rpc.verify_outgoing", Flag, CERTIFICATE).agent(MEMBER_TLS)
+        .older(&["tls.defaults.verify_outgoing", "verify_outgoing"]),
+    row("tls.internal_rpc.verify_server_hostname", Flag, CERTIFICATE).agent(MEMBER_TLS)
+        .older(&["verify_server_hostname", "tls.defaults.verify_server_hostname"]),
+    row("tls.defaults.verify_*", Block, CERTIFICATE).agent(MISSPELT).older(&["verify_*"]),
+    row("tls.https.verify_*", Block, CERTIFICATE).agent(MISSPELT),
+    row("tls.internal_rpc.verify_*", Block, CERTIFICATE).agent(MISSPELT),
+    row("tls.grpc", Block, CERTIFICATE).agent(NO_FEATURE),
+    row("tls", Block, CERTIFICATE).agent(OWN_CHOICE).older(&["tls_*", "ca_path", "server_name"]),
+    row("auto_encrypt.tls", Flag, CERTIFICATE).agent(MEMBER_TLS),
+    row("auto_encrypt.allow_tls", Flag, CERTIFICATE).agent(MEMBER_TLS),
+    row("auto_encrypt.dns_san", List, CERTIFICATE).agent((Taken, "the self-signed certificate of the HTTPS port")),
+    row("auto_encrypt.ip_san", List, CERTIFICATE).agent((Taken, "the self-signed certificate of the HTTPS port")),
+    row("auto_encrypt", Block, CERTIFICATE).agent(MISSPELT),
+    row("auto_config.enabled", Flag, CERTIFICATE).agent(NO_AUTO_CONFIG),
+    row("auto_config.authorization.enabled", Flag, CERTIFICATE).agent(NO_AUTO_CONFIG),
     row("auto_config", Block, CERTIFICATE),
 
     // The log and metrics.

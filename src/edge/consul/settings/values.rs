@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::access::Acls;
+use super::members::{HttpsPort, MemberTls};
 use super::process::Process;
 use super::read::{Finding, Given, Reader};
 use super::table::{Mode, Verdict};
@@ -57,6 +58,7 @@ pub(crate) struct ConsulSettings {
     pub(crate) allows_commands: bool,
     pub(crate) is_server: bool,
     pub(super) process: Process,
+    pub(super) members: MemberTls,
     /// The verdict on each setting.
     pub(crate) findings: Vec<Finding>,
 }
@@ -125,7 +127,14 @@ impl Reader {
         let (https, tls) = self.https().unwrap_or_default();
         let Listeners { addresses: http, socket } = self.listeners("http", CONSUL_HTTP_PORT);
         let is_server = self.switch("server").unwrap_or(self.is_dev);
+        let port = HttpsPort {
+            is_served: !https.is_empty(),
+            has_certificate: tls.cert_file.is_some(),
+            demands_certificates: tls.client_ca_file.is_some(),
+        };
+        let members = (self.mode == Mode::Agent).then(|| self.member_tls(is_server, &zone.domain, port));
         ConsulSettings {
+            members: members.unwrap_or_default(),
             https,
             tls,
             acls: self.acls(),

@@ -93,10 +93,16 @@ fn a_server_that_has_had_a_gossip_key_stays_closed() {
 #[test]
 fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
     for (flags, text, wanted) in [
-        ("-dev", "verify_incoming = true", "holdfast init"),
-        ("-dev", "verify_outgoing = true", "holdfast init"),
+        ("-dev", "verify_incoming = true", "needs ca_file"),
+        ("-dev", "verify_outgoing = true ca_file = \"/a\"", "needs both cert_file and key_file"),
+        ("-dev", "verify_outgoing = \"hunter2\"", "true or false"),
+        ("-dev", "verify_incomming = true", "Consul has no such setting"),
+        ("-dev", "tls_min_version = \"hunter2\"", "TLS_AUTO"),
+        ("-dev", "auto_config { enabled = true }", "does not start without"),
+        ("-data-dir /d", "auto_encrypt { tls = true }", "needs ca_file"),
+        ("-data-dir /d", "auto_encrypt { allow_tls = true }", "only for servers"),
         ("-dev", "tls { internal_rpc { verify_server_hostname = true } }", "tls.internal_rpc.verify_server_hostname"),
-        ("-dev", "auto_encrypt { tls = true }", "holdfast init"),
+        ("-dev", "auto_encrypt { tls = true }", "only for clients"),
         ("-dev -allow-write-http-from hunter2", "", "-allow-write-http-from"),
         ("-dev", "acl { default_policy = \"hunter2\" }", "allow or deny"),
         ("-dev", "acl { enabled = \"hunter2\" }", "true or false"),
@@ -144,11 +150,12 @@ fn only_a_new_server_refuses_consuls_data() {
 }
 
 #[test]
-fn the_https_port_takes_consuls_certificate_but_no_demand_for_one() {
+fn the_https_port_takes_consuls_certificate_and_its_demand_for_one() {
     let files = "tls { defaults { cert_file = \"c.pem\" key_file = \"k.pem\" ca_file = \"ca.pem\" } }";
     let config = config("-dev -https-port 8501", &[files]);
     assert_eq!((config.listen_consul_https[0].port(), config.consul_tls.files().count()), (8501, 2));
     assert!(!read("-dev -https-port 8501", &[files]).unwrap().warnings.concat().contains("tls"));
-    assert!(read("-dev", &[files]).unwrap().warnings.concat().contains("only at its HTTPS port"));
-    assert!(read("-dev -https-port 8501", &[files, "verify_incoming = true"]).unwrap_err().contains("holdfast init"));
+    assert!(read("-data-dir /d", &[files]).unwrap().warnings.concat().contains("only with verify_outgoing"));
+    let config = self::config("-dev -https-port 8501", &[files, "verify_incoming_https = true"]);
+    assert!(config.consul_tls.client_ca_file.is_some() && config.tls.agent.shuts_own_ports);
 }

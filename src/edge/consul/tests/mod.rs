@@ -4,6 +4,7 @@ mod access;
 mod agent;
 mod data_dir;
 mod gossip_key;
+mod members;
 mod table;
 mod template;
 mod values;

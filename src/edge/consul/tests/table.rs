@@ -26,6 +26,15 @@ fn sample(row: &Setting) -> (&'static str, String) {
         all.iter().filter(|(path, _)| !without.ends_with(path)).map(|(path, it)| setting(path, it) + "\n").collect()
     };
     match row.path {
+        path if path.ends_with("tls_min_version") => ("TLSv1_3", String::new()),
+        "auto_encrypt.tls" => ("true", https("")),
+        "auto_encrypt.dns_san" | "auto_encrypt.ip_san" => {
+            ("10.0.0.9", "ca_file = \"/a\" ports { https = 1 } auto_encrypt { tls = true }".to_owned())
+        }
+        path if path.starts_with("tls.internal_rpc.") && path.ends_with("_file") => ("/x", https("") + "server = true"),
+        path if path.starts_with("tls.internal_rpc.") || path.ends_with("_rpc") || path.ends_with("allow_tls") => {
+            ("true", https("") + "server = true")
+        }
         "tls.https.ca_file" => ("/x", https(row.path) + "verify_incoming = true"),
         path if path.ends_with("_file") && path.starts_with("tls.") => ("/x", https(path)),
         path if path.contains("verify_incoming") || path == "ports.https" => ("1", https(path)),
@@ -58,7 +67,11 @@ fn result(mode: Mode, texts: &[&str]) -> String {
     if mode == Mode::Agent {
         let texts = [&["data_dir = \"/nonexistent\""], texts].concat();
         let words: Vec<OsString> = texts.iter().map(|text| format!("-hcl={text}").into()).collect();
-        let mut all = translate(&CommandLine::parse(&words).unwrap(), interfaces()).unwrap();
+        let mut all = match translate(&CommandLine::parse(&words).unwrap(), interfaces()) {
+            Ok(all) => all,
+            // A demand for certificates is refused until it has its CA.
+            Err(errors) => return errors.concat(),
+        };
         all.warnings.clear();
         let keys: Vec<_> = all.overrides.set.iter().map(|set| set.split()).collect();
         let it = &all.secrets;
@@ -76,10 +89,6 @@ fn result(mode: Mode, texts: &[&str]) -> String {
 fn each_value_changes_the_result_or_yields_its_verdict() {
     for (row, mode) in TABLE.iter().flat_map(|row| [(row, Mode::Join), (row, Mode::Agent)]) {
         let (value, mut context) = sample(row);
-        if mode == Mode::Agent && row.path == "tls.https.ca_file" {
-            // It would be needed only with a demand for certificates, which stops the start.
-            continue;
-        }
         if row.ruling(mode).0 != Verdict::Taken {
             context.clear();
         }

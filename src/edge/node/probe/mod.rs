@@ -25,7 +25,7 @@ use mio::{Events, Poll, Token, Waker};
 use rustls::ClientConfig;
 
 use self::attempt::Attempt;
-pub(in crate::edge) use self::download::download;
+pub(in crate::edge) use self::download::{DOCUMENT_BYTES_MAX, download, download_as};
 pub(in crate::edge) use self::trust::CheckTls;
 pub(crate) use self::trust::{server_verifier, verifier_of};
 use crate::base::service::{

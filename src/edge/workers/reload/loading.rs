@@ -26,9 +26,9 @@ use crate::edge::storage::files::read_whole;
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
-use crate::edge::tls;
 use crate::edge::tls::load::TlsMaterial;
 use crate::edge::tls::validate::{Fault, FaultKind};
+use crate::edge::tls::watched::{self, Certificates};
 
 /// The sources of the configuration.
 #[derive(Clone, Debug)]
@@ -173,8 +173,12 @@ impl ConfigReader {
     ///
     /// A single server works with a certificate that others would not admit, and must be able to renew it.
     pub(super) fn read_again(&self, running: &Config, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
-        // A changed region takes effect only at a restart, so the certificate must fit the present one.
-        let read = ConfigSource::with_files(self.0(&running.node.consul)?, Some(&running.region))?;
+        // A changed region or datacenter takes effect only at a restart, so the certificate must fit the present one.
+        let mut wanted = self.0(&running.node.consul)?;
+        if let (Some(name), Some(present)) = (&mut wanted.tls.consul_server_name, &running.tls.consul_server_name) {
+            name.clone_from(present);
+        }
+        let read = ConfigSource::with_files(wanted, Some(&running.region))?;
         if let Some(key) = running.changed_keys(&read.config).iter().find(|key| key.on_reload == OnReload::Refused) {
             return Err(vec![format!("{} has changed, which needs a restart", key.name)]);
         }
@@ -283,8 +287,8 @@ impl ConfigSource {
         let region = region.unwrap_or(&config.region);
         // The record is written last, so the certificate that is read after it is at least as new.
         let record = config.tls.enrolment_dir.as_deref().map(Record::read).transpose().map_err(|why| vec![why])?;
-        let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
-        let consul_security = tls::load::of_consul(&config.consul_tls).map_err(|faults| lines(&faults))?;
+        let Certificates { tls, consul: consul_security } =
+            watched::read_or_kept(&config, region, clock::wall()).map_err(|faults| lines(&faults))?;
         let enrolment = record.map(|record| record.held(&tls));
         let mut relay = config.relay.as_ref().map(relay_settings).transpose();
         if let (Ok(Some(relay)), Some(held)) = (&mut relay, &enrolment) {

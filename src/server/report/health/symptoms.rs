@@ -8,7 +8,7 @@ use crate::api::acl::consul::login;
 use crate::api::enrolment::lacks_authority_key;
 use crate::api::quotas::used_in;
 use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
-use crate::base::health::{AUDIT_FAILING, Condition, STARTING, Severity};
+use crate::base::health::{AUDIT_FAILING, Condition, NOT_VOTING, STARTING, Severity};
 use crate::base::time::Instant;
 use crate::config::Admit;
 use crate::server::context::ServerContext;
@@ -160,6 +160,7 @@ impl Observations {
         certain.extend(cx.leader.lax.iter().map(|cause| {
             Condition::degraded("lax_rules", cause, "give all servers the same setting and restart this one")
         }));
+        certain.extend(lacks_vote(cx, subjects.peers));
         certain.extend(self.expired_certificate(cx));
         certain.extend(self.refused_certificate(cx));
         certain.extend(super::public_certificate::conditions(&self.tls.public, cx.ctx.wall.unix_seconds()));
@@ -374,6 +375,7 @@ impl Observations {
             (true, _) if lacks_authority_key(&cx.current_state.load(), cx.ctx) => RESTORE_CA_KEY,
             (true, true) => "see the log for the reason why it is not renewed, and check this machine's clock",
             (true, false) => "run \"holdfast ca rotate\"",
+            (false, true) if cx.settings.tls.agent.watches_files => "renew the certificate; no reload is needed",
             (false, true) => "renew the certificate and reload the server",
             (false, false) => "replace or remove the CA, and reload the server",
         };
@@ -393,6 +395,10 @@ impl Observations {
         if self.tls.valid_from.is_some_and(|from| from > cx.ctx.wall.unix_seconds()) {
             let remedy = "check this server's clock, or replace the certificate and reload the server";
             return Some(Condition::degraded(name, "this server's certificate is not valid yet", remedy));
+        }
+        if self.tls.has_refused_files {
+            let cause = "the TLS files cannot be used, so the previous certificates stay in use";
+            return Some(Condition::degraded(name, cause, "see the log for the fault, and correct the files"));
         }
         let has_peers = cx.settings.bootstrap_expect > 1 || cx.ctx.servers.len() > 1;
         (self.tls.fails_handshakes || (self.tls.bars_membership && has_peers)).then(|| {
@@ -441,6 +447,16 @@ fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding, settings: &Setting
         return Some(Condition::unavailable("removed", OWN_SERVER_OUTSIDE, remedy));
     }
     relay.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
+}
+
+/// Reports a server of `holdfastd agent` that has yet to get its vote. Its container must not count as ready before, or a
+/// rolling update would stop the next server too early.
+fn lacks_vote(cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition> {
+    let own = cx.settings.replica.0;
+    (cx.settings.has_own_agent && peers.is_member(own) && !peers.is_voter(own)).then(|| Condition {
+        severity: Severity::Notice,
+        ..Condition::degraded(NOT_VOTING, "this server has joined, but has no vote yet", "wait a few seconds")
+    })
 }
 
 fn slow_replication() -> Condition {

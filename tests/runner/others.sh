@@ -35,6 +35,9 @@ pages() {
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
     if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
     else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi
+    install_helm
+    if has helm; then check quietly "$part_limit" tests/package/kubernetes/render
+    else skip 'missing: helm, or micromamba to install it: THE CHART WAS NOT CHECKED'; fi
 }
 
 # smoke NETCAT...

@@ -25,6 +25,15 @@ install_go() {
     unset GOROOT
 }
 
+# Debian has no Helm, and conda-forge has.
+install_helm() {
+    local own=$target/helm
+    if has helm || ! has micromamba; then return; fi
+    [ -x "$own/bin/helm" ] ||
+        timeout -k 10 "$part_limit" micromamba create --yes --quiet --prefix "$own" --channel conda-forge kubernetes-helm >/dev/null
+    PATH=$PATH:$own/bin
+}
+
 install_packages() {
     local tools=()
     ! wants rust || tools+=(strace:strace ip:iproute2 mount:mount mkfs.ext4:e2fsprogs unshare:util-linux setsid:util-linux
@@ -55,6 +64,7 @@ install_patroni() {
 
 prepare_tools() {
     ! wants go consul || install_go
+    ! wants man || install_helm
     if wants python && ! "$venv/bin/python" -c 'import nomad' 2>/dev/null; then
         python3 -m venv "$venv" && "$venv/bin/pip" install --quiet python-nomad==2.1.0
     fi

@@ -66,6 +66,10 @@ impl Config {
         let given = GivenSecrets { cluster, initial, ..wanted.given.clone() };
         let mut next = Config { given, like_consul: self.like_consul, ..wanted.clone() };
         next.keep_fixed(self);
+        // They belong to `cluster.join`, which stays.
+        if self.relay.is_none() {
+            next.pod_queries.clone_from(&self.pod_queries);
+        }
         // The node stays as it is until a restart, if it is to be turned on or off.
         if self.relay.is_none() || self.node.enabled != wanted.node.enabled {
             next.node.clone_from(&self.node);

@@ -180,7 +180,7 @@ impl Conn {
             self.is_enrolling = true;
             return self.begin_tls(now, &server);
         }
-        if byte == INTRODUCTION && self.tls.is_none() {
+        if byte == INTRODUCTION && self.tls.is_none() && self.security.consul_naming.is_some() {
             return self.accept_introduction(now);
         }
         if self.introduction.is_some() && byte == FirstByte::Raft.byte() {

@@ -129,6 +129,7 @@ impl Report {
     pub(crate) fn remark(&self) -> &'static str {
         match (self.cause, self.fields.strip_prefix("byte=0x")) {
             (Cause::UnknownByte, Some("16")) => ": TLS without the byte before it, as browsers and curl speak it",
+            (Cause::UnknownByte, Some("e1")) => ": a client without a certificate, which needs auto_encrypt.allow_tls",
             (Cause::UnknownByte, Some("43" | "44" | "47" | "48" | "4f" | "50")) => {
                 ": it may be HTTP, which the HTTP port speaks"
             }

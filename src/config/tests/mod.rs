@@ -690,6 +690,7 @@ fn the_command_line_wins_and_is_checked_alike() {
     let text = "name = \"file\"\ndata_dir = \"/file\"\nlisten.rpc = \"127.0.0.1:1\"\n";
     let overrides = Overrides {
         awaits_join: false,
+        agent_tls: AgentTls::default(),
         name: Some("option".to_owned()),
         region: Some("west".to_owned()),
         data_dir: Some("/option".into()),

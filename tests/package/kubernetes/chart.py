@@ -251,6 +251,14 @@ def lost_volume() -> None:
     has_voters(3)
 
 
+def all_pods() -> None:
+    kubectl("delete", "pods", "--all", "--grace-period=1")
+    eventually(lambda: kubectl("wait", "--for=condition=Ready", *(f"pod/holdfast-{nth}" for nth in range(3))), 120)
+    eventually(lambda: same("first", Api().call("kv/kept?raw")))
+    eventually(agents)
+    has_voters(3)
+
+
 def restore() -> None:
     save, load = commands("Restore a backup")
     shell(save)
@@ -281,5 +289,6 @@ def check_chart() -> None:
     step("health warns of the expiry, and one command renews the certificates", renewal)
     step("five servers, and three again", scaling)
     step("a lost volume", lost_volume)
+    step("all pods are replaced at once", all_pods)
     step("a scheduled backup restores a cluster that has lost all volumes", restore)
     step("the chart takes existing secrets", own_secrets)

@@ -173,7 +173,7 @@ impl Translator<'_> {
         let members = &self.consul.members;
         // Files that Consul's settings only offer give way to holdfast's own keys.
         if members.level == Use::Offered && self.sets_any(&["tls."]) {
-            return AgentTls { domain: None, is_only_offered: false, ..members.agent.clone() };
+            return AgentTls { domain: None, is_only_offered: false, admits_clients: false, ..members.agent.clone() };
         }
         members.keys.iter().for_each(|(key, value)| self.set(key, value));
         members.agent.clone()

@@ -131,13 +131,18 @@ impl Reloader {
     }
 
     /// Adopts renewed TLS files. Connections outlast that, unless a CA has been removed.
-    pub(in crate::edge) fn take_certificates(&mut self, Certificates { tls, consul }: Certificates) -> TlsReload {
+    pub(in crate::edge) fn take_certificates(&mut self, new: Certificates) -> TlsReload {
+        let has_lost_ca = self.in_force.tls.authorities.iter().any(|old| !new.tls.authorities.contains(old));
+        self.replace_tls(new, has_lost_ca)
+    }
+
+    fn replace_tls(&mut self, Certificates { tls, consul }: Certificates, tls_changed: bool) -> TlsReload {
         let reload = TlsReload {
             rpc_security: tls.rpc.clone(),
             http_security: tls.http.clone(),
             consul_security: consul,
             certificates: tls.policy.clone(),
-            tls_changed: self.in_force.tls.authorities.iter().any(|old| !tls.authorities.contains(old)),
+            tls_changed,
             dial_tls: tls.dial.clone(),
         };
         self.in_force.tls = tls;
@@ -154,21 +159,16 @@ impl Reloader {
         }
         let node = self.renew_setup();
         let relay = new.relay.ok().flatten().map(|relay| Relay { node, ..relay });
+        let tls_changed = new.tls.fingerprint != self.in_force.tls.fingerprint;
         let reload = Reload {
             config: self.in_force.config.for_state_machine(),
-            rpc_security: new.tls.rpc.clone(),
-            http_security: new.tls.http.clone(),
-            consul_security: new.consul_security,
-            certificates: new.tls.policy.clone(),
-            tls_changed: new.tls.fingerprint != self.in_force.tls.fingerprint,
-            dial_tls: new.tls.dial.clone(),
+            tls: self.replace_tls(Certificates { tls: new.tls, consul: new.consul_security }, tls_changed),
             dns_token: new.dns_token,
             consul_token: new.consul_token,
             enrolment: new.enrolment,
             // A change of the role needs a restart.
             relay: relay.filter(|_| self.in_force.config.relay.is_some()),
         };
-        self.in_force.tls = new.tls;
         (reload, self.in_force.config != new.config)
     }
 }

@@ -263,8 +263,6 @@ impl Server {
         self.settings.config = self.settings.reloaded(&reload.config);
         Arc::make_mut(&mut self.ctx.server).config.clone_from(&self.settings.config);
         self.conns.set_limits(&self.settings);
-        let Reload { rpc_security, http_security, consul_security, certificates, tls_changed, dial_tls, .. } = reload;
-        let tls = TlsReload { rpc_security, http_security, consul_security, certificates, tls_changed, dial_tls };
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
             if old.token != new.token && self.forwarding.accepted_token.is_none() {
                 self.forwarding.stamps.token_changed();
@@ -276,7 +274,7 @@ impl Server {
             self.with_relay(now, RelayRole::reload);
         }
         self.tasks.backups.set(now, self.settings.backup_every, self.settings.backup_keep);
-        self.on_certificates(now, tls);
+        self.on_certificates(now, reload.tls);
         self.reload_keys(now);
         self.dns.recursors.on_reload();
         self.reload_dns_token(now, reload.dns_token, false);

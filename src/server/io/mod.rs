@@ -285,22 +285,9 @@ pub struct LogLine {
     pub(crate) location: Option<String>,
 }
 
-/// The TLS settings that take the place of the present ones. The fields are those of [`Reload`].
+/// The TLS settings that take the place of the present ones.
 #[derive(Debug)]
 pub struct TlsReload {
-    pub(crate) rpc_security: Security,
-    pub(crate) http_security: Security,
-    pub(crate) consul_security: Security,
-    pub(crate) certificates: crate::api::CertificatePolicy,
-    pub(crate) tls_changed: bool,
-    pub(crate) dial_tls: Option<TlsClient>,
-}
-
-/// The settings that SIGHUP reloads.
-#[derive(Debug)]
-pub struct Reload {
-    /// The new value of [`Settings::config`]. The server takes only the keys that a reload applies.
-    pub(crate) config: crate::config::Config,
     /// RPC listener.
     pub(crate) rpc_security: Security,
     /// HTTP listener.
@@ -309,10 +296,18 @@ pub struct Reload {
     pub(crate) consul_security: Security,
     /// Rules for the certificates of callers whose calls are forwarded.
     pub(crate) certificates: crate::api::CertificatePolicy,
-    /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
+    /// Whether the connections that were made under the old keys, certificates and CAs must end (R1.13).
     pub(crate) tls_changed: bool,
     /// TLS configuration for dialling servers; `None` for plaintext.
     pub(crate) dial_tls: Option<TlsClient>,
+}
+
+/// The settings that SIGHUP reloads.
+#[derive(Debug)]
+pub struct Reload {
+    /// The new value of [`Settings::config`]. The server takes only the keys that a reload applies.
+    pub(crate) config: crate::config::Config,
+    pub(crate) tls: TlsReload,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
     /// The token of `dns.token_file`; empty for none.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::agent::io::SaveError;
 use crate::base::service::Probe;
-use crate::server::io::{ClusterFile, Input, NodeInput, NodeOutput, Reload, Settings};
+use crate::server::io::{ClusterFile, Input, NodeInput, NodeOutput, Reload, Settings, TlsReload};
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::host::machine::HostNumber;
 use crate::sim::host::process::Process;
@@ -115,12 +115,14 @@ impl Process {
         let settings = cx.with_agent(self.host, settings);
         let reload = Reload {
             config: settings.config,
-            rpc_security: settings.rpc_security,
-            http_security: settings.http_security,
-            consul_security: settings.consul_security,
-            certificates: settings.certificates,
-            tls_changed: false,
-            dial_tls: settings.dial_tls,
+            tls: TlsReload {
+                rpc_security: settings.rpc_security,
+                http_security: settings.http_security,
+                consul_security: settings.consul_security,
+                certificates: settings.certificates,
+                tls_changed: false,
+                dial_tls: settings.dial_tls,
+            },
             relay: settings.relay,
             dns_token: settings.dns_token,
             consul_token: settings.consul_token,

@@ -64,7 +64,6 @@ install_patroni() {
 
 prepare_tools() {
     ! wants go consul || install_go
-    ! wants man || install_helm
     if wants python && ! "$venv/bin/python" -c 'import nomad' 2>/dev/null; then
         python3 -m venv "$venv" && "$venv/bin/pip" install --quiet python-nomad==2.1.0
     fi

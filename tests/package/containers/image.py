@@ -111,6 +111,7 @@ def read_only(folder: Path) -> None:
     config = api(HOST, "agent/self")["Config"]
     same(("named", "local"), (config["NodeName"], config["Datacenter"]))
     eventually(lambda: shell("consul kv put key value"))
+    shell("holdfast status")
 
 
 def variables(_: Path) -> None:

@@ -263,6 +263,9 @@ pub mod wire {
         pub mod object {
             pub use crate::wire::entry::object::ObjectWrite;
         }
+        pub mod prepared {
+            pub use crate::wire::entry::prepared::PreparedQuery;
+        }
         pub mod restore {
             pub use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd, Scope};
         }
@@ -277,6 +280,9 @@ pub mod wire {
         }
         pub mod session {
             pub use crate::wire::entry::session::{SessionOpen, SessionStamp};
+        }
+        pub mod site {
+            pub use crate::wire::entry::site::{LinkStage, SiteIdentity, SiteLink, SitesChange};
         }
         pub mod var {
             pub use crate::wire::entry::var::{EncryptedItems, LockName, ReencryptedVar, VarApply, VarOp, VarOpKind};

@@ -54,6 +54,8 @@ impl Host {
 #[derive(Debug)]
 pub(crate) struct Agent {
     host: Host,
+    /// The name of the site, which may differ from the node's datacenter.
+    pub(crate) site: String,
     lookup_at: Option<Instant>,
     /// Counts the lookups of the address that have failed in a row.
     lookups: Backoff,
@@ -74,6 +76,7 @@ impl Agent {
         checks.set_orders(setup.maintenance.clone());
         checks.follow_default_token(now, &setup.default_token);
         Agent {
+            site: settings.datacenter.clone(),
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
@@ -110,10 +113,6 @@ impl Agent {
 
     pub(crate) fn setup(&self) -> &NodeSetup {
         &self.host.setup
-    }
-
-    pub(crate) fn datacenter(&self) -> &str {
-        &self.host.settings.datacenter
     }
 
     pub(crate) fn instances(&self) -> &[Instance] {

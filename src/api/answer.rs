@@ -20,6 +20,7 @@ use crate::wire::methods::{RpcMethod, Unary};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
 use super::auth::access::permission_keys;
+use super::auth::site::is_site_token;
 use super::outcome::{Effect, Outcome, Park, Redacted, Reply, ReplyResult, Shown};
 use super::{Ctx, Request};
 
@@ -250,7 +251,8 @@ pub(super) fn blocking_on_selection(
     }
     let park = |shown| {
         let max_query_time = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
-        let auth_token = ctx.server.acl_enabled.then(|| Redacted(query.auth_token.clone()));
+        let auth_token =
+            (ctx.server.acl_enabled || is_site_token(&query.auth_token)).then(|| Redacted(query.auth_token.clone()));
         Ok(Outcome::Park(Park { keys: keys(), max_query_time, shown, auth_token, effects: Vec::new() }))
     };
     let shown = ctx.shown.filter(|shown| !request.last_run && *shown != Shown::WANTED);

@@ -319,6 +319,9 @@ fn cut(text: &str, most: usize) -> String {
 fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> (String, Option<String>) {
     // A connection authenticates its node only in the node's own calls. All others come from the agent's users.
     let proven = caller.proven_node.as_ref().filter(|_| is_of_nodes(method)).map(|proven| proven.id.to_string());
+    if let Some((row, _)) = super::auth::site::link_of(token, state) {
+        return (super::auth::site::label_of(&row.link), None);
+    }
     if !token.is_empty() {
         if let Some(held) = state.token_by_secret(token) {
             return (held.body.accessor_id.clone(), None);

@@ -133,7 +133,7 @@ pub(super) fn one_service(body: &[u8], state: &State) -> bool {
 
 /// Whether a read of Consul's catalog is small. The namespace is not known here, so namesakes in others count too.
 pub(super) fn catalog(body: &[u8], state: &State) -> bool {
-    let (view, name) = (view_of(body), text_at(body, &["Name"]).unwrap_or_default());
+    let (view, name) = (view_of(body), &*subject_of(body, state));
     if !views_one_service(view) {
         let bytes = selection_bytes(body, state, SMALL_STATE_ROWS);
         return (bytes.is_some_and(|bytes| bytes <= SMALL_WEIGHT as u64) && !has_filter(body))
@@ -150,7 +150,7 @@ pub(super) fn catalog(body: &[u8], state: &State) -> bool {
         && bytes <= SMALL_WEIGHT
         && !has_filter(body)
         && !has_namesakes()
-        && (view != view::ENDPOINTS || !has_hosts())
+        && (!matches!(view, view::ENDPOINTS | view::QUERY_ENDPOINTS) || !has_hosts())
 }
 
 /// Returns the sum of some sizes, unless there are more than `most`.
@@ -231,7 +231,7 @@ pub(super) fn instances_bytes(body: &[u8], state: &State) -> u64 {
 pub(super) fn catalog_bytes(body: &[u8], state: &State) -> u64 {
     let view = view_of(body);
     if views_one_service(view) {
-        return one_service_bytes(text_at(body, &["Name"]).unwrap_or_default(), state);
+        return one_service_bytes(&subject_of(body, state), state);
     }
     selection_bytes(body, state, SIZED_ROWS_MAX).unwrap_or_else(|| match view {
         view::NODE_ENDPOINTS | view::ALIAS | view::OWNER => 0,
@@ -262,7 +262,21 @@ fn view_of(body: &[u8]) -> &str {
 }
 
 fn views_one_service(view: &str) -> bool {
-    matches!(view, view::SERVICE | view::SERVICE_HEALTH | view::SERVICE_CHECKS | view::ENDPOINTS)
+    matches!(view, view::SERVICE | view::SERVICE_HEALTH | view::SERVICE_CHECKS | view::ENDPOINTS) || views_query(view)
+}
+
+fn views_query(view: &str) -> bool {
+    matches!(view, view::QUERY | view::QUERY_ENDPOINTS)
+}
+
+/// Returns the name that a read of the catalog is about. For a prepared query, that is the query's service.
+fn subject_of<'a>(body: &'a [u8], state: &State) -> std::borrow::Cow<'a, str> {
+    let name = text_at(body, &["Name"]).unwrap_or_default();
+    if !views_query(view_of(body)) {
+        return name.into();
+    }
+    let stored = || super::site::prepared::resolve(name, state).map(|it| it.service.clone()).unwrap_or_default();
+    text_at(body, &["Failover", "Query", "Service"]).map_or_else(|| stored().into(), Into::into)
 }
 
 /// Whether a list of variables is small.

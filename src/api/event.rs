@@ -79,7 +79,13 @@ fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<Vari
         return None;
     }
     let is_filtered = |topic: &str| topic == TOPIC_VARIABLE || (topic == TOPIC_SERVICE && namespace == "*");
-    Some(filter.topics.iter().any(|(topic, _)| is_filtered(topic)).then(|| VariablePermissions::of(access.acl.clone())))
+    Some(
+        filter
+            .topics
+            .iter()
+            .any(|(topic, _)| is_filtered(topic))
+            .then(|| VariablePermissions::of(access.acl.local().cloned().unwrap_or_default())),
+    )
 }
 
 /// Authorizes an open subscription again. Called when tokens, policies or roles change, and when its token may have

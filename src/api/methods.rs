@@ -15,6 +15,7 @@ use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION, TREE};
 use super::enrolment::{self, admin};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
+use super::site;
 use super::{
     Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, cost, event, history, kv, namespace,
     search, service, session, stubs, var,
@@ -177,6 +178,8 @@ row! {
     lookup,
     /// A method that a machine calls to get, renew or end its enrolment.
     enrols,
+    /// A method that a linked site may call.
+    crosses,
     /// A method about Consul's keys, sessions or catalog, which are in `consul.namespace`.
     of_consul,
 }
@@ -346,13 +349,13 @@ methods! {
     CaRead Heavy lists(cost::settings_bytes) => admin::read_authority, Rule("operator:read") new, COMMON;
     CaRetire Light => admin::retire_authorities, Management new, COMMON;
     CaRotate Heavy small(cost::never) => admin::rotate_authority, Management new, COMMON;
-    HoldfastCatalog Heavy small(cost::catalog) lists(cost::catalog_bytes) lookup of_consul => service::catalog::read,
+    HoldfastCatalog Heavy crosses small(cost::catalog) lists(cost::catalog_bytes) lookup of_consul => service::catalog::read,
         Other("filtered") new, COMMON;
     CatalogBatch Heavy agentless small(cost::never) needs(Need::Versions) => service::agentless::batch,
         Management new, COMMON;
-    CatalogDeregister Heavy agentless => service::agentless::deregister, Rule("node:write") new,
+    CatalogDeregister Heavy crosses agentless => service::agentless::deregister, Rule("node:write") new,
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    CatalogRegister Heavy agentless needs(Need::Versions) => service::agentless::register, Rule("node:write") new,
+    CatalogRegister Heavy crosses agentless needs(Need::Versions) => service::agentless::register, Rule("node:write") new,
         Audit::with(&[Name("Node")]);
     HoldfastConnections Light needs(Need::Connections) at_relay(RelayRequest::Connections) =>
         operator::raft::connections, Rule("operator:read") new, COMMON;
@@ -372,7 +375,7 @@ methods! {
     EnrolmentList Heavy lists(cost::settings_bytes) => admin::list, Rule("operator:read") new, COMMON;
     EnrolmentRenew Heavy vital small(cost::never) enrols => enrolment::renew, Anyone new, ALWAYS;
     EnrolmentRevoke Light => admin::revoke, Management new, COMMON;
-    FailingNodeChecks Heavy lists(cost::settings_bytes) => node::failing::list, NodeRead new, COMMON;
+    FailingNodeChecks Heavy crosses lists(cost::settings_bytes) => node::failing::list, NodeRead new, COMMON;
     FencesForget Light => var::lock::fences_forget, Rule("operator:write") new, COMMON;
     ForceLeave Light => agent::force_leave, Rule("agent:write"), COMMON.records(AsIgnored);
     HoldfastHealth Light vital needs(Need::Health) at_relay(RelayRequest::Health) probe => operator::health::own,
@@ -381,19 +384,19 @@ methods! {
     JoinTokenCreate Light => admin::create_join_token, Management new, COMMON;
     JoinTokenList Heavy lists(cost::settings_bytes) => admin::list_join_tokens, Rule("operator:read") new, COMMON;
     JoinTokenRevoke Heavy => admin::revoke_join_token, Management new, COMMON;
-    KvApply Light batched small(cost::kv_write) of_consul => kv::write::apply, Rule("keys:write") new,
+    KvApply Light crosses batched small(cost::kv_write) of_consul => kv::write::apply, Rule("keys:write") new,
         Audit::with(&[KeyOps]);
-    KvAt Heavy small(cost::never) of_consul => history::tree::past, Other("filtered") new, TREE;
+    KvAt Heavy crosses small(cost::never) of_consul => history::tree::past, Other("filtered") new, TREE;
     KvBatch Light of_consul => kv::write::apply_batch, Rule("keys:write") new, Audit::with(&[Objects("Writes", &["Verb",
         "Key"])]);
-    KvDeleted Heavy small(cost::never) of_consul => history::list_deleted, Other("filtered") new, COMMON;
-    KvHistory Heavy small(cost::never) of_consul => history::list, Rule("keys:read") new, COMMON;
-    KvHistoryErase Light of_consul => history::erase, Rule("keys:history, and destroy") new, COMMON;
-    KvHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) of_consul => history::tree::stat,
+    KvDeleted Heavy crosses small(cost::never) of_consul => history::list_deleted, Other("filtered") new, COMMON;
+    KvHistory Heavy crosses small(cost::never) of_consul => history::list, Rule("keys:read") new, COMMON;
+    KvHistoryErase Light crosses of_consul => history::erase, Rule("keys:history, and destroy") new, COMMON;
+    KvHistoryStat Heavy crosses small(cost::never) needs(Need::HistorySpace) of_consul => history::tree::stat,
         Other("filtered") new, COMMON;
-    KvList Heavy small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, Other("filtered") new,
+    KvList Heavy crosses small(cost::kv_list) lists(cost::kv_list_bytes) of_consul => kv::read::list, Other("filtered") new,
         Audit::with(&[Name("Prefix")]).records(WithValues);
-    KvRead Light small(cost::kv_read) of_consul => kv::read::read, Rule("keys:read") new, Audit::with(&[Name("Key")]);
+    KvRead Light crosses small(cost::kv_read) of_consul => kv::read::read, Rule("keys:read") new, Audit::with(&[Name("Key")]);
     KvSessionCreate Light of_consul => kv::session::create, Rule("keys:write") new, COMMON;
     KvSessionCreateChecked Heavy of_consul => kv::session::create, Rule("keys:write") new, COMMON;
     KvSessionDestroy Light small(cost::kv_session) of_consul => kv::session::destroy, Other("own session") new, COMMON;
@@ -402,18 +405,18 @@ methods! {
         Other("filtered") new, COMMON;
     KvSessionRead Light of_consul => kv::session::read, Other("filtered") new, COMMON;
     KvSessionRenew Light repeatable keepalive of_consul => kv::session::renew, Other("own session") new, COMMON;
-    KvTxn Light batched small(cost::kv_write) of_consul => kv::txn::write, Rule("keys:write") new,
+    KvTxn Light crosses batched small(cost::kv_write) of_consul => kv::txn::write, Rule("keys:write") new,
         Audit::with(&[KeyOps]);
-    KvTxnRead Heavy small(cost::never) of_consul => kv::txn::read, Rule("keys:read") new,
+    KvTxnRead Heavy crosses small(cost::never) of_consul => kv::txn::read, Rule("keys:read") new,
         Audit::with(&[KeyOps]).records(Afterwards);
-    KvVersion Heavy small(cost::never) of_consul => history::read_key, Rule("keys:history") new, ALWAYS;
-    LockBreak Light => var::lock::lock_break, Variables("variables:destroy") new, NAMESPACED;
-    LockList Heavy lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, Other("filtered") new,
+    KvVersion Heavy crosses small(cost::never) of_consul => history::read_key, Rule("keys:history") new, ALWAYS;
+    LockBreak Light crosses => var::lock::lock_break, Variables("variables:destroy") new, NAMESPACED;
+    LockList Heavy crosses lists(cost::var_list_bytes) needs(Need::AllWaiters) => var::lock::lock_list, Other("filtered") new,
         NAMESPACED;
-    LockRead Light needs(Need::Waiters) => var::lock::lock_read, Variables("variables:lock-read") new, NAMESPACED;
+    LockRead Light crosses needs(Need::Waiters) => var::lock::lock_read, Variables("variables:lock-read") new, NAMESPACED;
     NamespaceCas Light => check_and_set::put_namespace, Management new, COMMON;
     NamespaceDeleteCas Light => check_and_set::delete_namespace, Management new, COMMON;
-    NodeChecks Light => service::read::node_checks, NodeRead new, COMMON;
+    NodeChecks Light crosses => service::read::node_checks, NodeRead new, COMMON;
     NodeForceLeave Heavy repeatable agentless => node::leave::force_leave, Rule("node:write") new,
         Audit::with(&[Name("Node")]).records(Always);
     NodeHeard Light needs(Need::NodeHeard) => node::read::last_heartbeat, NodeRead new, COMMON;
@@ -421,6 +424,9 @@ methods! {
     NodePing Light vital of_node => node::ping::ping, Other("own secret") new, COMMON;
     PolicyCas Heavy => check_and_set::put_policy, Management new, COMMON;
     PolicyDeleteCas Light => check_and_set::delete_policy, Management new, COMMON;
+    QueryApply Light of_consul => site::prepared::apply, Other("operator:write, or query:write") new,
+        Audit::with(&[Name("Action")]);
+    QueryRead Heavy lists(cost::settings_bytes) of_consul => site::prepared::read, Other("filtered") new, COMMON;
     RecoveryKeyRead Light => recovery_key::read, Management new, ALWAYS;
     RecoveryKeyStatus Light => recovery_key::status, Other("filtered") new, COMMON;
     RecoveryKeyWrite Light => recovery_key::write, Management new, ALWAYS;
@@ -434,8 +440,8 @@ methods! {
     ServerConditions Light vital regional needs(Need::Health) => operator::health::of_servers,
         Rule("operator:read") new, COMMON;
     HoldfastServers Light any_region watches_servers => status::servers, Anyone new, COMMON;
-    ServiceHealth Heavy lists(cost::names_bytes) => service::read::health, Rule("namespace:read-job") new, NAMESPACED;
-    ServiceInstances Heavy lists(cost::instances_bytes) lookup => service::read::instances,
+    ServiceHealth Heavy crosses lists(cost::names_bytes) => service::read::health, Rule("namespace:read-job") new, NAMESPACED;
+    ServiceInstances Heavy crosses lists(cost::instances_bytes) lookup => service::read::instances,
         Rule("namespace:read-job") new, NAMESPACED;
     ServiceMaintenance Light => to_node::pass_on, Rule("node:write") new,
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
@@ -445,18 +451,26 @@ methods! {
     ServicePublishPart Light vital of_node repeatable needs(Need::FreeSpace) => service::write::publish,
         Other("own secret") new,
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    ServiceSummaries Heavy lists(cost::names_bytes) lookup => service::read::summaries, Rule("namespace:read-job") new,
+    ServiceSummaries Heavy crosses lists(cost::names_bytes) lookup => service::read::summaries, Rule("namespace:read-job") new,
         NAMESPACED;
-    SilentNodes Heavy lists(cost::settings_bytes) => node::silence::list, NodeRead new, COMMON;
+    SilentNodes Heavy crosses lists(cost::settings_bytes) => node::silence::list, NodeRead new, COMMON;
+    SiteGrant Light => site::grant, Management new, ALWAYS;
+    SiteGreet Light repeatable => site::greeting::greet, Other("a site's key") new, COMMON;
+    SiteInvite Light => site::invite, Management new, ALWAYS;
+    SiteLink Light => site::link, Management new, Audit::with(&[Secret("Invitation")]).records(Always);
+    SiteList Light => site::list, Rule("operator:read") new, COMMON;
+    SitePing Light vital => site::greeting::ping, Other("a site's key") new, COMMON;
+    SitePrepare Light repeatable => site::prepare, Anyone new, COMMON;
+    SiteUnlink Light => site::unlink, Management new, ALWAYS;
     HoldfastTop Light regional => operator::top::clients, Rule("operator:read") new, COMMON;
-    VariableHistory Heavy small(cost::never) => history::list, Variables("variables:read") new, NAMESPACED;
-    VariableHistoryErase Light => history::erase, Variables("variables:history, and destroy") new, NAMESPACED;
-    VariableVersion Light => history::read_variable, Variables("variables:history") new, NAMESPACED.records(Always);
-    VariablesAt Heavy small(cost::never) => history::tree::past, Other("filtered") new, TREE.in_namespace();
-    VariablesDeleted Heavy small(cost::never) => history::list_deleted, Other("filtered") new, NAMESPACED;
-    VariablesHistoryStat Heavy small(cost::never) needs(Need::HistorySpace) => history::tree::stat,
+    VariableHistory Heavy crosses small(cost::never) => history::list, Variables("variables:read") new, NAMESPACED;
+    VariableHistoryErase Light crosses => history::erase, Variables("variables:history, and destroy") new, NAMESPACED;
+    VariableVersion Light crosses => history::read_variable, Variables("variables:history") new, NAMESPACED.records(Always);
+    VariablesAt Heavy crosses small(cost::never) => history::tree::past, Other("filtered") new, TREE.in_namespace();
+    VariablesDeleted Heavy crosses small(cost::never) => history::list_deleted, Other("filtered") new, NAMESPACED;
+    VariablesHistoryStat Heavy crosses small(cost::never) needs(Need::HistorySpace) => history::tree::stat,
         Other("filtered") new, NAMESPACED;
-    VariablesTxn Heavy batched => var::write::txn,
+    VariablesTxn Heavy crosses batched => var::write::txn,
         Variables("variables:write") new, Audit::with(&[VarOps]).in_namespace();
     HostVolumeList Light => stubs::list_freely, Other("filtered") (nomad "namespace:host-volume-read"), COMMON;
     JobList Light => stubs::list_jobs, Rule("namespace:list-jobs"), COMMON;
@@ -476,8 +490,8 @@ methods! {
     NodeEvaluate Light => node::admin::evaluate, Rule("node:write"), COMMON;
     NodeGetAllocs Light => node::client::get_allocs, NodeRead, COMMON;
     NodeGetClientAllocs Light of_node => node::client::get_client_allocs, Other("own secret"), COMMON;
-    NodeGetNode Light small(cost::one_node) => node::read::get_node, Rule("node:read, or own pool"), COMMON;
-    NodeList Heavy lists(cost::settings_bytes) => node::read::list, NodeRead, COMMON;
+    NodeGetNode Light crosses small(cost::one_node) => node::read::get_node, Rule("node:read, or own pool"), COMMON;
+    NodeList Heavy crosses lists(cost::settings_bytes) => node::read::list, NodeRead, COMMON;
     NodeRegister Light heartbeat of_node registers => registration::register, Other("own secret"), COMMON;
     NodeUpdateAlloc Light of_node => node::client::update_alloc, Other("own secret"), COMMON;
     NodeUpdateDrain Light agentless => node::admin::update_drain, Rule("node:write, or own"), COMMON;
@@ -509,10 +523,10 @@ methods! {
     ScalingListPolicies Light => stubs::list,
         Rule("namespace:read-job") (nomad "namespace:list-scaling-policies"), COMMON;
     SearchPrefixSearch Heavy => search::prefix, Other("filtered"), COMMON;
-    ServiceDeleteById Light agentless => service::delete::delete, Rule("namespace:submit-job, or own"), NAMESPACED;
-    ServiceGetService Heavy small(cost::one_service) lists(cost::instances_bytes) lookup => service::read::get,
+    ServiceDeleteById Light crosses agentless => service::delete::delete, Rule("namespace:submit-job, or own"), NAMESPACED;
+    ServiceGetService Heavy crosses small(cost::one_service) lists(cost::instances_bytes) lookup => service::read::get,
         Rule("namespace:read-job"), NAMESPACED;
-    ServiceList Heavy lists(cost::names_bytes) lookup => service::read::list, Rule("namespace:read-job"), NAMESPACED;
+    ServiceList Heavy crosses lists(cost::names_bytes) lookup => service::read::list, Rule("namespace:read-job"), NAMESPACED;
     SessionClose Light of_session => session::close, Other("own session") new, SESSION;
     SessionKeepAlive Light repeatable keepalive of_session => session::keep_alive, Other("own session") new, SESSION;
     SessionList Heavy => session::list, Rule("operator:read") new, SESSION;
@@ -525,11 +539,11 @@ methods! {
     StatusPing Light vital any_region at_relay(RelayRequest::Ping) probe => status::ping, Anyone, COMMON;
     StatusRaftStats Light regional => status::raft_stats, Anyone, COMMON;
     SystemGarbageCollect Light => stubs::collect_garbage, Management, COMMON;
-    VariablesApply Light batched => var::write::apply, Variables("variables:write"), Audit::with(&[Var]).in_namespace();
-    VariablesList Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list, Other("filtered"),
+    VariablesApply Light crosses batched => var::write::apply, Variables("variables:write"), Audit::with(&[Var]).in_namespace();
+    VariablesList Heavy crosses small(cost::var_list) lists(cost::var_list_bytes) => var::read::list, Other("filtered"),
         Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
-    VariablesRead Light => var::read::read, Variables("variables:read"), NAMESPACED;
-    VariablesRenewLock Light vital => var::lock::renew_lock, Variables("variables:write"), NAMESPACED;
+    VariablesRead Light crosses => var::read::read, Variables("variables:read"), NAMESPACED;
+    VariablesRenewLock Light crosses vital => var::lock::renew_lock, Variables("variables:write"), NAMESPACED;
 }
 
 /// Like `methods`, for [`STREAMING`] and [`STREAMING_ROWS`]. A row has no weight, and `may_go_on` follows its handler.

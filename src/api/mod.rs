@@ -34,6 +34,7 @@ mod server_entry;
 mod server_info;
 pub(crate) mod service;
 pub(crate) mod session;
+pub(crate) mod site;
 pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]
@@ -388,6 +389,8 @@ pub struct Ctx {
     pub history_space: history::HistorySpace,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
+    /// What this server has found out about the linked sites.
+    pub sites: Arc<BTreeMap<String, site::SiteReach>>,
 }
 
 impl Ctx {
@@ -438,6 +441,7 @@ impl Ctx {
             taken_bytes: 0,
             history_space: history::HistorySpace::default(),
             skipped_indexes: Arc::new([]),
+            sites: Arc::default(),
         }
     }
 }

@@ -52,6 +52,8 @@ pub enum Outcome {
     },
     /// Fetch the keys of an auth method, then run the handler a last time, whatever the result is.
     FetchKeys(KeyWait),
+    /// Take a prepared query to other sites, until one has an instance.
+    FailOver(Box<FailOver>),
     /// Change the cluster's membership or leader, through raft's own configuration.
     Cluster {
         /// The change to make.
@@ -59,6 +61,16 @@ pub enum Outcome {
         /// The reply to send once the change is made.
         reply: Box<Reply>,
     },
+}
+
+/// A prepared query for which this site has no instance.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FailOver {
+    /// The sites to ask, in order.
+    pub(crate) sites: Vec<String>,
+    pub(crate) request: crate::wire::body::catalog::CatalogRequest,
+    /// The reply if none of them has an instance either.
+    pub(crate) otherwise: Arc<[u8]>,
 }
 
 /// A wait for the keys of an auth method, which arrive in [`super::Ctx::fetched_keys`].

@@ -32,6 +32,15 @@ impl Rng {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
+    /// Keeps at most `count` items, which are drawn at random and in a random order.
+    pub(crate) fn draw<T>(&mut self, items: &mut Vec<T>, count: usize) {
+        for nth in 0..count.min(items.len().saturating_sub(1)) {
+            let other = nth + self.below((items.len() - nth) as u64) as usize;
+            items.swap(nth, other);
+        }
+        items.truncate(count);
+    }
+
     /// A duration from zero to just below `max`.
     pub fn jitter(&mut self, max: Duration) -> Duration {
         Duration::from_nanos(self.below(u64::try_from(max.as_nanos()).unwrap_or(u64::MAX)))

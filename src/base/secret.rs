@@ -19,6 +19,8 @@ const PIECE_CHARS: usize = 16;
 
 /// The start of every join token.
 pub(crate) const JOIN_TOKEN_PREFIX: &str = "hfj";
+/// The same for an invitation to link two sites.
+pub(crate) const INVITATION_PREFIX: &str = "hfs";
 
 /// A token's secret, which is never shown.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -46,7 +48,7 @@ fn has_mark(text: &str) -> bool {
         || text.contains("\"token\"")
         || text.contains('\n')
         || has_password(text)
-        || text.len() > RUN_MAX && text.starts_with(JOIN_TOKEN_PREFIX)
+        || text.len() > RUN_MAX && [JOIN_TOKEN_PREFIX, INVITATION_PREFIX].iter().any(|start| text.starts_with(start))
         // An access token is a UUID.
         || is_uuid(text)
 }
@@ -54,7 +56,8 @@ fn has_mark(text: &str) -> bool {
 /// Whether a text has a private key in PEM, or is a join token.
 #[cfg(feature = "server")]
 pub(crate) fn is_key_or_join_token(text: &str) -> bool {
-    text.contains("PRIVATE KEY-----") || text.starts_with(&format!("{JOIN_TOKEN_PREFIX}1-"))
+    text.contains("PRIVATE KEY-----")
+        || [JOIN_TOKEN_PREFIX, INVITATION_PREFIX].iter().any(|start| text.starts_with(&format!("{start}1-")))
 }
 
 fn has_password(text: &str) -> bool {

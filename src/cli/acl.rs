@@ -212,7 +212,7 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
             show_policy(context, out, &policy.ok_or_else(missing)?)
         }
         PolicyCommand::Apply { description, name, file } => {
-            let rules = policy_file::read(file)?;
+            let rules = policy_file::read(file, "\"holdfast acl policy delete\" removes a policy")?;
             let description = match description {
                 Some(description) => description.clone(),
                 None => fetch_policy(context, name)?.map(|policy| policy.description).unwrap_or_default(),

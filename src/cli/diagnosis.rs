@@ -82,6 +82,9 @@ pub(super) fn why_denied(context: &Context, joint: Option<&str>) -> Option<Strin
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument, joint));
     let holder = match call(context, methods::AclWhoAmI, context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
+        Err(error) if error.kind() == ErrorKind::StaysInSite => {
+            "both your token and the other site's grant must allow it; see \"holdfast site grant\" there".to_owned()
+        }
         Err(error) if !context.token.is_empty() => {
             // Servers deny a relay's client in the same way if its certificate is revoked.
             let may_be_revoked = context.settings.tls.is_some() && error.kind() == ErrorKind::Denied;

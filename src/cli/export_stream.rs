@@ -22,7 +22,8 @@ fn next(stream: &mut Stream) -> Result<ExportPart, Error> {
     ExportPart::from_bytes(&message).map_err(|error| Error::Malformed(error.to_string()))
 }
 
-/// Passes each part of an export to `take`. Returns `false` if the server has no such method.
+/// Passes each part of an export to `take`. Returns `false` if the server has no such method, or the export would
+/// have to cross the link to another site.
 ///
 /// # Errors
 /// Fails if the server refuses, or is lost.
@@ -37,7 +38,10 @@ pub(super) fn read(
     let (mut part, mut stream) = loop {
         let first = client.open_stream(method, &request).and_then(|mut stream| Ok((next(&mut stream)?, stream)));
         match first {
-            Err(error) if error.kind() == ErrorKind::UnknownMethod => return Ok(false),
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownMethod | ErrorKind::StaysInSite) => {
+                return Ok(false);
+            }
+            Ok((part, _)) if ErrorKind::of_reply(&part.error_msg) == ErrorKind::StaysInSite => return Ok(false),
             Ok((part, _)) if part.error_code == 429 && pauses.wait(deadline) => {}
             first => break first?,
         }

@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["init", "join", "join-token", "leave", "status", "ui"]),
     ("Services and data", &["service", "node", "var", "kv", "namespace", "events"]),
     ("Access", &["acl", "profile", "enrolment", "ca", "tls"]),
-    ("Operate a cluster", &["server", "doctor", "monitor", "operator", "session", "bench"]),
+    ("Operate a cluster", &["server", "site", "doctor", "monitor", "operator", "session", "bench"]),
     ("Move from Consul", &["consul"]),
     ("Shell and help", &["completion", "help"]),
 ];

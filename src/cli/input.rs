@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tempfile::SpooledTempFile;
 
-use crate::base::size::read_within;
+use crate::base::size::{SECRET_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::cli::Failure;
 
@@ -74,6 +74,26 @@ pub(super) fn text(file: &Path, bytes_max: u64) -> Result<String, Failure> {
 /// As [`text`].
 pub(super) fn value(file: &Path, bytes_max: u64) -> Result<String, Failure> {
     String::from_utf8(bytes(file, bytes_max)?).map_err(|_| Failure::in_file(name(file), "it is not text (UTF-8)"))
+}
+
+/// Reads a token that begins with `prefix`, and is given as such or as an input. Returns its text, and that input.
+///
+/// # Errors
+/// As [`text`], and if the argument is neither. The message has `noun`, and does not repeat the argument.
+pub(super) fn token<'a>(argument: &'a str, noun: &str, prefix: &str) -> Result<(String, Option<&'a Path>), Failure> {
+    if argument.trim_start().starts_with(prefix) {
+        return Ok((argument.to_owned(), None));
+    }
+    let file = Path::new(argument);
+    if argument != "-" && !file.exists() {
+        return Err(Failure::Usage(format!(
+            "the argument is neither {noun}, which begins with {prefix}1-, nor a file"
+        )));
+    }
+    let mut text = text(file, SECRET_FILE_BYTES_MAX)?;
+    // A file may have the whole command line, as `init` prints it.
+    let start = text.find(prefix).unwrap_or(0);
+    Ok((text.split_off(start), Some(file)))
 }
 
 /// An input of any size that is read twice: first to check all of it, then to use it.

@@ -32,6 +32,7 @@ mod region;
 mod server;
 mod service;
 mod session;
+mod site;
 mod status;
 mod target;
 mod text;
@@ -168,7 +169,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
         return Ok(exit);
     }
     let calls_server = region::calls_server(&cli.command);
-    let unreached = connect(&cli, &mut context, began).inspect_err(|failure| {
+    let unreached = connect(&mut cli, &mut context, began).inspect_err(|failure| {
         *detail = is_unanswered(failure, false).then(|| about_address(&cli.global, &context));
     })?;
     let lacks_profile = calls_server && !context.has_profile;
@@ -192,6 +193,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
         Command::Events(args) => follow::events(&context, &cli.global, out, &args),
         Command::Monitor(args) => follow::monitor(&context, &cli.global, out, &args),
         Command::Server(command) => server::run(&context, out, &command),
+        Command::Site(command) => site::run(&context, out, &command),
         Command::Session(command) => session::run(&context, out, &command),
         Command::Operator(command) => operator::run(&context, out, &command),
         Command::Init(args) => enrolment::init::run(&mut context, out, &args),
@@ -226,7 +228,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
 
 /// Gives `context` the servers, the credentials and the region of a command. Returns the failure that has left the
 /// region unknown, if the command is to run all the same.
-fn connect(cli: &Cli, context: &mut Context, began: Instant) -> Result<Option<Failure>, Failure> {
+fn connect(cli: &mut Cli, context: &mut Context, began: Instant) -> Result<Option<Failure>, Failure> {
     let calls_server = region::calls_server(&cli.command);
     let apply = if concerns_agent(&cli.command) { profile_use::apply } else { profile_use::apply_or_machine };
     let has_profile = calls_server && apply(&cli.global, context)?;
@@ -240,7 +242,9 @@ fn connect(cli: &Cli, context: &mut Context, began: Instant) -> Result<Option<Fa
     }
     if cli.global.region.is_some() {
         if calls_server && !has_profile && !matches!(cli.command, Command::Bench(_)) {
-            region::prefer_answering(&mut context.settings).or_else(|why| if may_wait { Ok(()) } else { Err(why) })?;
+            region::expect_own_name(&mut cli.global, &cli.command, &mut context.settings)
+                .and_then(|()| region::prefer_answering(&mut context.settings))
+                .or_else(|why| if may_wait { Ok(()) } else { Err(why) })?;
         }
         region::check_named(&cli.global, context, &cli.command)?;
     } else if calls_server && !has_profile {
@@ -335,7 +339,7 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
             let name = match server_name.as_deref() {
                 Some(args::ANY_NAME) => ServerName::Any,
                 Some(name) => ServerName::Expect(name.to_owned()),
-                None => ServerName::Expect(format!("server.{}.nomad", global.region_or_default())),
+                None => ServerName::Expect(region::server_name(global.region_or_default())),
             };
             Some(client::load_tls(&TlsFiles { ca_file, own }, &name).map_err(|error| Failure::Usage(error.0))?)
         }

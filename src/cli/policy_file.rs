@@ -8,19 +8,19 @@ use crate::cli::Failure;
 use crate::cli::input;
 use crate::wire::hcl::MAX_TEXT_BYTES;
 
-/// Reads the rules from a file, or from standard input for `-`.
+/// Reads the rules from a file, or from standard input for `-`. `removal` says how to take all rules away instead.
 ///
 /// # Errors
 /// Fails if the input cannot be read, is too long, has no rules, or is JSON with comments.
-pub(super) fn read(file: &Path) -> Result<String, Failure> {
+pub(super) fn read(file: &Path, removal: &str) -> Result<String, Failure> {
     let rules = with_line_feeds(input::text(file, TEXT_FILE_BYTES_MAX)?);
-    match fault(&rules) {
+    match fault(&rules, removal) {
         Some(why) => Err(Failure::in_file(input::name(file), why)),
         None => Ok(rules),
     }
 }
 
-fn fault(text: &str) -> Option<String> {
+fn fault(text: &str, removal: &str) -> Option<String> {
     if text.len() > MAX_TEXT_BYTES {
         return Some(format!("a policy can have {MAX_TEXT_BYTES} bytes"));
     }
@@ -28,9 +28,7 @@ fn fault(text: &str) -> Option<String> {
     // Servers accept an empty text, as Nomad's do. It would remove every rule, also those that deny.
     if content.is_empty() {
         let what = if text.trim().is_empty() { "is empty" } else { "has only comments" };
-        return Some(format!(
-            "the input {what}, so nothing was changed; \"holdfast acl policy delete\" removes a policy"
-        ));
+        return Some(format!("the input {what}, so nothing was changed; {removal}"));
     }
     let line = content.starts_with('{').then(|| text.lines().position(has_comment)).flatten()?;
     Some(format!("JSON has no comments: remove the one in line {}", line + 1))
@@ -70,10 +68,11 @@ mod tests {
             ("\n/* a\n*/{}", "JSON has no comments: remove the one in line 2"),
             ("{\n\"a\\\\\": 1,\n\"b\": 2 # why\n}", "JSON has no comments: remove the one in line 3"),
         ] {
-            assert!(fault(text).is_some_and(|found| found.starts_with(why)), "{text:?}: {:?}", fault(text));
+            let found = fault(text, "");
+            assert!(found.as_ref().is_some_and(|found| found.starts_with(why)), "{text:?}: {found:?}");
         }
         for text in ["# a\nnode { policy = \"read\" } // b", r##"{"path": {"app/*": "\"#//"}}"##, "/* open"] {
-            assert_eq!(fault(text), None, "{text}");
+            assert_eq!(fault(text, ""), None, "{text}");
         }
     }
 }

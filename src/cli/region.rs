@@ -72,14 +72,49 @@ pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<Opti
 /// # Errors
 /// As [`request_region`], and fails if a TLS file cannot be used.
 pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Failure>), Failure> {
-    let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
-    let named = global.tls_server_name.clone().or_else(|| environment(SERVER_NAME_VARIABLE));
-    // The name is not known yet, so this request needs only a certificate of the CA. All other calls check the name.
-    let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
-    let Reached { region, address, failure } =
-        request_region(settings(&Global { tls_server_name, ..global.clone() })?, is_default(global))?;
+    let Reached { region, address, failure } = request_region(settings_for_any_region(global)?, is_default(global))?;
     let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
     Ok((region, settings(&Global { region: Some(in_name), address: Some(address), ..global.clone() })?, failure))
+}
+
+/// Returns the name in the certificates of a region's servers.
+pub(super) fn server_name(region: &str) -> String {
+    format!("server.{region}.nomad")
+}
+
+/// Whether the command uses TLS, and the name that it expects in a certificate follows from a region.
+fn derives_name(global: &Global) -> bool {
+    let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
+    has_tls && global.tls_server_name.is_none() && environment(SERVER_NAME_VARIABLE).is_none()
+}
+
+/// Returns the settings for the request for a server's region. Its name is not known yet, so this request needs only a
+/// certificate of the CA. All other calls check the name.
+fn settings_for_any_region(global: &Global) -> Result<Settings, Failure> {
+    let any = derives_name(global).then(|| ANY_NAME.to_owned());
+    settings(&Global { tls_server_name: any.or_else(|| global.tls_server_name.clone()), ..global.clone() })
+}
+
+/// Makes a command whose `--region` may name a site expect the certificate of the called server's own region, since no
+/// certificate has the name of a site. Changes nothing if the server does not tell its region.
+///
+/// # Errors
+/// No server answers in time, or a TLS file cannot be used.
+pub(super) fn expect_own_name(global: &mut Global, command: &Command, used: &mut Settings) -> Result<(), Failure> {
+    let may_name_site = matches!(command, Command::Var(_) | Command::Kv(_) | Command::Service(_) | Command::Node(_));
+    if !may_name_site || !derives_name(global) {
+        return Ok(());
+    }
+    match first_answer(&settings_for_any_region(global)?).1 {
+        Ok(process) if !process.region.is_empty() => {
+            // A command that runs for long reads its TLS files again, with this name.
+            global.tls_server_name = Some(server_name(&process.region));
+            *used = settings(global)?;
+            Ok(())
+        }
+        Err(error @ client::Error::Deadline { .. }) => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Whether the user has given no address. Nomad has the same port, and would take the calls for its own.

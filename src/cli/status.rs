@@ -1,5 +1,5 @@
 //! `holdfast status`: shows the servers, the leader, the regions, the log position, the size of the data, the node
-//! counts and the health of the services, as the queried server knows them.
+//! counts, the health of the services and the links to other sites, as the queried server knows them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -10,12 +10,13 @@ use crate::base::size;
 use crate::cli::operator::keyring::about_recovery_key;
 use crate::cli::output;
 use crate::cli::server::{is_voter, leads, rpc_address, tag, version, warnings, yes_no};
-use crate::cli::{Context, Exit, Failure, diagnosis, enrolment, service};
+use crate::cli::{Context, Exit, Failure, diagnosis, enrolment, service, site};
 use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
 use crate::wire::body::node_call::{NodeListFields, NodeListRequest, NodeListResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::site::SiteStub;
 use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, RaftStatsResponse, ServerMembersResponse,
 };
@@ -43,6 +44,8 @@ struct Overview {
     nodes: Part<BTreeMap<String, usize>>,
     /// The exit status does not depend on these, since a token for the other parts may lack the permission.
     services: service::overview::Overview,
+    /// Empty too if the servers have no sites, or the token may not see them.
+    sites: Vec<SiteStub>,
     warnings: Vec<String>,
     /// Whether no administrator has seen the recovery key. Only an administrator is told.
     has_unsaved_key: bool,
@@ -101,6 +104,7 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         has_unsaved_key: about_recovery_key(&client, QueryOptions { allow_stale: true, ..context.query() })
             .is_ok_and(|reply| reply.is_unsaved),
         services: service::overview::Overview::fetch(context, &client),
+        sites: site::read(&client, context.query()).map(|reply| reply.links).unwrap_or_default(),
         // This call comes last, because only the last denial is explained.
         nodes: part(&client, methods::NodeList, &of_nodes)?.map(|list| count(&list)),
     })
@@ -169,6 +173,7 @@ impl Overview {
             "nodes_down": down,
             "recovery_key_unsaved": self.has_unsaved_key,
             "services": self.services.to_json(),
+            "sites": self.sites.iter().map(site::to_json).collect::<Value>(),
         })
     }
 }
@@ -248,6 +253,10 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
     writeln!(out)?;
     overview.services.print(out)?;
     writeln!(out)?;
+    if !overview.sites.is_empty() {
+        site::print(out, &overview.sites)?;
+        writeln!(out)?;
+    }
     match &overview.members {
         Err(text) => writeln!(out, "Members  {}", refused(text))?,
         Ok(members) => {

@@ -112,6 +112,11 @@ impl Error {
         }
     }
 
+    /// Whether the cause may pass, so that a caller who can wait should repeat a call that is safe to repeat.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.class().may_try_again(true) || self.kind() == ErrorKind::SiteUnreachable
+    }
+
     /// Returns the kind of the server's error, or [`ErrorKind::Other`] if no server has answered.
     pub(crate) fn kind(&self) -> ErrorKind {
         self.answer().map_or(ErrorKind::Other, ErrorKind::of_reply)

@@ -460,7 +460,7 @@ pub(crate) fn says_lost(error: &Error) -> bool {
 
 /// Returns whether to retry an acquisition. A retry with the same ID is safe, whatever the outcome of the last attempt.
 fn is_temporary(error: &Error) -> bool {
-    error.class() == Class::OutcomeUnknown || error.class().may_try_again(true)
+    error.class() == Class::OutcomeUnknown || error.may_pass()
 }
 
 fn nanos(time: Duration) -> i64 {

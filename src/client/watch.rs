@@ -70,7 +70,7 @@ impl<T: Clone + PartialEq> Watch<T> {
                 Ok(Some(state)) => return Ok(Some(state)),
                 Ok(None) => pauses.reset(),
                 Err(Error::Deadline { .. }) if Instant::now() >= deadline => return Ok(None),
-                Err(error) if !error.class().may_try_again(true) || !pauses.wait(deadline) => return Err(error),
+                Err(error) if !error.may_pass() || !pauses.wait(deadline) => return Err(error),
                 Err(error) => log::debug!("watching goes on after: {error}"),
             }
         }

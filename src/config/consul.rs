@@ -55,16 +55,17 @@ pub(crate) struct LikeConsul {
     pub(crate) join_ports: JoinPorts,
 }
 
-/// Consul's `ports.server` and `ports.serf_lan`.
+/// Consul's `ports.server`, `ports.serf_lan` and `ports.serf_wan`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinPorts {
     pub(crate) server: u16,
     pub(crate) gossip: u16,
+    pub(crate) wan: u16,
 }
 
 impl Default for JoinPorts {
     fn default() -> JoinPorts {
-        JoinPorts { server: 8300, gossip: 8301 }
+        JoinPorts { server: 8300, gossip: 8301, wan: 8302 }
     }
 }
 
@@ -72,16 +73,25 @@ impl JoinPorts {
     /// Returns the server's address that an address to join stands for. That has a gossip port: the usual one stands for
     /// the servers' port, and a server listens on any other that it has.
     pub(crate) fn server_address(self, word: &str) -> Option<String> {
+        self.address(word, |ports| ports.gossip)
+    }
+
+    /// Like [`JoinPorts::server_address`], for an address of another site.
+    pub(crate) fn wan_address(self, word: &str) -> Option<String> {
+        self.address(word, |ports| ports.wan)
+    }
+
+    fn address(self, word: &str, gossip: fn(JoinPorts) -> u16) -> Option<String> {
         let usual = JoinPorts::default();
         let (host, port) = match (parse_ip(word), word.rsplit_once(':')) {
-            (Some(IpAddr::V6(ip)), _) => (format!("[{ip}]"), self.gossip),
+            (Some(IpAddr::V6(ip)), _) => (format!("[{ip}]"), gossip(self)),
             (_, Some((host, port))) => (host.to_owned(), port.parse().ok()?),
-            (_, None) => (word.to_owned(), self.gossip),
+            (_, None) => (word.to_owned(), gossip(self)),
         };
         // A wildcard leads to this machine, for Consul too.
         let host = if parse_ip(&host).is_some_and(|ip| ip.is_unspecified()) { "127.0.0.1" } else { &host };
-        let of_server = if self.gossip == usual.gossip { self.server } else { usual.server };
-        let address = format!("{host}:{}", if port == usual.gossip { of_server } else { port });
+        let of_server = if gossip(self) == gossip(usual) { self.server } else { usual.server };
+        let address = format!("{host}:{}", if port == gossip(usual) { of_server } else { port });
         super::check_tcp_target(&address).is_ok().then_some(address)
     }
 }

@@ -80,6 +80,9 @@ table! {
         pub listen_http: SocketAddr = ("listen.http", Listen, Value("\"127.0.0.1:4646\""), Restart, Server);
         /// A second address of the RPC port, for the join lists of Consul's agents.
         pub(crate) listen_join: Option<SocketAddr> = ("listen.join", Listen, NONE, Restart, Server, "JoinAddress");
+        /// A third one, for the `retry_join_wan` of other sites.
+        pub(crate) listen_join_wan: Option<SocketAddr> =
+            ("listen.join_wan", Listen, NONE, Restart, Server, "WanJoinAddress");
         /// One address, or up to 16, for Consul's API. An address that the machine lacks is served once it appears.
         pub listen_consul: Vec<SocketAddr> = ("listen.consul", Listens, NONE, Restart, Agent, "ConsulAddresses");
         /// One address, or up to 16, for Consul's API over TLS. It needs `consul.cert_file` and `consul.key_file`.
@@ -197,6 +200,11 @@ table! {
         /// Whether every caller of the Consul port counts as local, as in Consul. Without ACLs, every caller may then
         /// do what otherwise needs loopback. Set it on the servers too.
         pub(crate) is_open: bool = ("consul.open", Flag, OFF, Restart, Both, "ConsulOpen");
+        /// Link to any site that could join as a server, without an invitation. `holdfastd agent` sets this.
+        pub(crate) takes_wan: bool = ("consul.wan", Flag, OFF, Restart, Server, "ConsulWan");
+        /// The RPC addresses of other sites' servers to link to in that way, as with Consul's `retry_join_wan`.
+        pub(crate) wan_join: Vec<String> =
+            ("consul.wan_join", Addresses, Value("[]"), Restart, Server, "ConsulWanJoin");
         /// Whether Consul's routes deny or allow what no rule covers, also for callers without a token. Variables stay
         /// closed.
         pub(crate) default_policy: DefaultPolicy = ("consul.default_policy", Choice(&["deny", "allow"]),

@@ -64,12 +64,23 @@ impl Conn {
     }
 
     fn dial(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>, dialled: DialPurpose) -> Conn {
+        Conn::dial_after(FirstByte::Tls.byte(), now, limits, tls, dialled)
+    }
+
+    /// Creates an outbound connection whose handshake, if any, follows this byte.
+    pub(super) fn dial_after(
+        byte: u8,
+        now: Instant,
+        limits: Arc<Limits>,
+        tls: Option<(&TlsClient, &str)>,
+        dialled: DialPurpose,
+    ) -> Conn {
         let mut conn = Conn::new(limits, &Security::default(), false);
         match tls {
             None => conn.begin_dialled(now, dialled),
             Some((client, name)) => {
                 conn.layer = Layer::Dialling { deadline: now + DIAL_HANDSHAKE, dialled };
-                conn.outbox.tail().push(if client.lacks_certificate { INTRODUCTION } else { FirstByte::Tls.byte() });
+                conn.outbox.tail().push(if client.lacks_certificate { INTRODUCTION } else { byte });
                 match Tls::dial(client, name) {
                     Ok(tls) => conn.tls = Some(Box::new(tls)),
                     Err(error) => {

@@ -111,6 +111,8 @@ pub enum Event {
     HttpHead(HttpRequest),
     /// A large message has paused until it is granted memory. Only the connections of a server report this.
     Demand(Demand),
+    /// The peer is another site. `None` says that it has asked for this one in vain, which has no key.
+    Site(Option<super::site::SitePeer>),
     /// A problem to log and count.
     Report(Report),
     /// The connection is over: send what is in the outbox, then close it. No event follows.
@@ -140,6 +142,7 @@ impl Event {
             | Event::Proxied(_)
             | Event::Protocol(_)
             | Event::Secured(_)
+            | Event::Site(_)
             | Event::Introduced(_)
             | Event::Http(_)
             | Event::HttpHead(_)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::wire::first_byte::{ENROLMENT, FirstByte, INTRODUCTION};
+use crate::wire::first_byte::{ENROLMENT, FirstByte, INTRODUCTION, SITE};
 
 use super::dial::DialPurpose;
 use super::http::Http;
@@ -14,6 +14,7 @@ use super::proxied::PendingHeader;
 use super::raft_link::{LINK_IDLE, RaftLink};
 use super::report::Cause;
 use super::single::Single;
+use super::site::SiteRole;
 use super::sniff::{Transport, Verdict};
 use super::stream::{LayerContext, TIMEOUT, after, report};
 use super::streams::Streams;
@@ -176,6 +177,12 @@ impl Conn {
         if self.is_enrolling {
             return self.begin_enrolment(now, byte);
         }
+        if matches!(self.site, SiteRole::Accepted(_)) {
+            return self.begin_site_calls(now, byte);
+        }
+        if byte == SITE && self.tls.is_none() {
+            return self.begin_site(now);
+        }
         if let Some(server) = self.security.enrolment.clone().filter(|_| byte == ENROLMENT && self.tls.is_none()) {
             self.is_enrolling = true;
             return self.begin_tls(now, &server);
@@ -214,7 +221,7 @@ impl Conn {
         }
     }
 
-    fn begin(&mut self, now: Instant, byte: FirstByte) {
+    pub(super) fn begin(&mut self, now: Instant, byte: FirstByte) {
         self.set_protocol(Protocol::Rpc(byte));
         let deadline = (byte == FirstByte::Raft).then(|| self.handshake_deadline(now).unwrap_or(now + LINK_IDLE));
         let mux = &self.limits.mux;
@@ -289,6 +296,9 @@ impl Conn {
 
     /// Continues after the TLS handshake. Only an unverified peer has a deadline for the inner protocol byte (R1.24).
     fn secured(&mut self, now: Instant) {
+        if !self.check_site_key(now) {
+            return;
+        }
         let certificate = self.certificate().cloned();
         let verified = certificate.is_some();
         self.events.push_back(Event::Secured(certificate));

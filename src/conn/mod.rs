@@ -24,6 +24,7 @@ pub(crate) mod report;
 pub(crate) mod rpc_client;
 pub(crate) mod rpc_server;
 mod single;
+pub(crate) mod site;
 pub(crate) mod sniff;
 mod stream;
 pub(crate) mod streaming;
@@ -143,6 +144,7 @@ pub struct Conn {
     takes_http: bool,
     /// Whether the peer has asked for enrolment, and so has shown no certificate.
     is_enrolling: bool,
+    site: site::SiteRole,
     /// Set if the dialling side shows a token in place of a certificate.
     introduction: Option<Box<tls::introduction::Stage>>,
     /// Whether the peer has finished sending.
@@ -199,6 +201,7 @@ impl Conn {
             is_http,
             takes_http: false,
             is_enrolling: false,
+            site: site::SiteRole::None,
             introduction: None,
             peer_finished: false,
             drain_requested: false,

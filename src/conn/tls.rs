@@ -5,6 +5,7 @@
 
 pub(crate) mod introduction;
 pub(crate) mod naming;
+mod vouching;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -202,7 +203,7 @@ pub(super) struct Received {
 /// The TLS layer of a connection.
 pub(super) struct Tls {
     session: rustls::Connection,
-    verifies: bool,
+    pub(super) verifies: bool,
     /// The first two bytes: whether the peer speaks TLS at all.
     first: [Option<u8>; 2],
     pub(super) established: bool,
@@ -333,6 +334,11 @@ impl Tls {
                 break;
             }
         }
+    }
+
+    /// Returns the raw public key that the peer has proved, in DER.
+    pub(super) fn peer_key(&self) -> Option<&[u8]> {
+        Some(self.session.peer_certificates()?.first()?)
     }
 
     fn peer_certificate(&self) -> Option<Arc<PeerCertificate>> {

@@ -224,6 +224,12 @@ impl Servers {
     }
 }
 
+/// Splits the pool's name for a server of another site into the key that the server must have, which is empty for any,
+/// and its address. Returns `None` for any other address.
+pub(crate) fn site_server(pooled: &str) -> Option<(&str, &str)> {
+    pooled.split_once('@').map(|(key, address)| (key.trim_end_matches('?'), address))
+}
+
 fn shuffled(mut servers: Vec<Arc<str>>, rng: &mut Rng) -> Vec<Arc<str>> {
     for at in (1..servers.len()).rev() {
         servers.swap(at, rng.below(at as u64 + 1) as usize);

@@ -62,6 +62,7 @@ use arc_swap::ArcSwap;
 use crate::api::Ctx;
 use crate::api::http::{ConsulAgent, OriginPolicy};
 use crate::api::portions;
+use crate::api::site::names::SiteNames;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Notice;
@@ -173,7 +174,7 @@ pub struct Server {
 
 impl Server {
     /// Creates a server that reads the current replicated state from `state`.
-    pub fn new(settings: Settings, current_state: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
+    pub fn new(mut settings: Settings, current_state: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
         let state = current_state.load_full();
         let (index, index_offset) = (state.index().0, state.index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
@@ -182,9 +183,11 @@ impl Server {
             .within(portions::EVENTS.of(settings.memory_bytes));
         // A raise of the index that follows the last event may hide lost writes.
         events.skip_indexes(events_index + 1..state.raised_index());
+        let of_servers = (!settings.is_relay()).then_some(&*settings.datacenter);
+        settings.sites = Arc::new(SiteNames::new(&settings.datacenter, of_servers, state.site_names()));
         let agent = ConsulAgent {
             name: settings.name.clone(),
-            datacenter: settings.datacenter.clone(),
+            sites: Arc::clone(&settings.sites),
             host: settings.consul_host.clone(),
             server_id: settings.relay.is_none().then(|| settings.server_id.clone()),
             advertised: match (&settings.own_server, &settings.relay) {

@@ -31,6 +31,7 @@ mod section;
 mod servers;
 pub(crate) mod service;
 pub(crate) mod session;
+pub(crate) mod site;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 mod tombstones;
@@ -110,6 +111,8 @@ pub struct State {
     recovery: Recovery,
     absent_servers: AbsentServers,
     rebuilds: Rebuilds,
+    sites: site::Sites,
+    queries: site::prepared::Queries,
 }
 
 /// The effects of applying an entry.
@@ -473,6 +476,11 @@ impl State {
             Command::ExpiringProfileEnrol { enrolment, token } => self.enrol_expiring_profile(at, enrolment, token),
             Command::EnrolmentsDepart { departures } => self.apply_departures(at, departures),
 
+            Command::SitesChange { change } => self.sites.change(at, change),
+            Command::SiteGrant { id, rules } => self.sites.grant(at, id, rules.as_deref()),
+            Command::SitesEnd => self.sites.end(at),
+            Command::QuerySet { query, replaces } => self.queries.set(at, query, *replaces),
+            Command::QueryDelete { id } => self.queries.delete(at, id),
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),
             Command::WithSecrets(with) => {

@@ -115,6 +115,8 @@ pub(super) mod tag {
     pub(in crate::state) const KV_HISTORY: u64 = 41;
     pub(in crate::state) const KV_HISTORY_LOSSES: u64 = 42;
     pub(in crate::state) const KV_HISTORY_BACKLOG: u64 = 43;
+    pub(in crate::state) const SITES: u64 = 44;
+    pub(in crate::state) const PREPARED_QUERIES: u64 = 45;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

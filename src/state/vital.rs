@@ -23,7 +23,8 @@ impl State {
     /// Returns the index of the last command that [`State::changes_access`], or of the last restore.
     pub(super) fn access_changed_at(&self) -> Index {
         self.access_index.unwrap_or_else(|| {
-            self.all_tokens_index().max(self.policies_index()).max(self.roles_index()).max(self.enrolments_index())
+            let of_acls = self.all_tokens_index().max(self.policies_index()).max(self.roles_index());
+            of_acls.max(self.enrolments_index()).max(self.sites_index())
         })
     }
 
@@ -39,12 +40,15 @@ impl State {
             | Command::EnrolmentRevoke { .. }
             | Command::JoinTokenRevoke { .. }
             | Command::MachinesGrant { .. }
+            | Command::SiteGrant { .. }
+            | Command::SitesEnd
             | Command::AclDeletePolicies { .. }
             | Command::AclDeleteRoles { .. }
             | Command::CheckAndSet { write: ObjectWrite::DeletePolicy(_) | ObjectWrite::DeleteRole(_), .. } => true,
             Command::CheckAndSet { write: ObjectWrite::PutPolicy(_) | ObjectWrite::PutRole(_), check_index } => {
                 *check_index > 0
             }
+            Command::SitesChange { change } => change.is_decision,
             Command::AclDeleteTokens { accessor_ids } => accessor_ids.iter().any(|id| self.is_lasting_token(at, id)),
             Command::AclUpsertTokens { tokens } => tokens.iter().any(|it| self.is_lasting_token(at, &it.accessor_id)),
             Command::AclUpsertPolicies { policies } => policies.iter().any(|it| self.policy(&it.name).is_some()),
@@ -83,6 +87,7 @@ impl State {
             && self.kv_under("", "").next().is_none()
             && self.tokens_from("").chain(self.consul_acl().views_from("")).nth(1).is_none()
             && self.authorities().is_none()
+            && self.prepared_queries().next().is_none()
     }
 }
 

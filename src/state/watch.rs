@@ -205,6 +205,16 @@ impl WatchKey {
         WatchKey::of(40, "")
     }
 
+    /// Returns the key of the links to other sites.
+    pub(crate) fn sites() -> WatchKey {
+        WatchKey::of(60, "")
+    }
+
+    /// Returns the key of the prepared queries.
+    pub(crate) fn queries() -> WatchKey {
+        WatchKey::of(61, "")
+    }
+
     fn of_parts(kind: u8, first: &str, second: &str) -> WatchKey {
         let hash = fnv::extend(fnv::OFFSET_BASIS ^ u64::from(kind), first.as_bytes());
         WatchKey(fnv::extend(fnv::extend(hash, &[0]), second.as_bytes()))

@@ -245,7 +245,7 @@ impl State {
     }
 
     fn settings_weight(&self) -> usize {
-        let settings = self.node_pools.weight() + self.namespaces.weight() + self.acl.weight();
+        let settings = self.node_pools.weight() + self.namespaces.weight() + self.acl.weight() + self.queries.weight();
         settings + self.enrolments.row_count() * ENROLMENT_BYTES + self.enrolments.details.bytes()
     }
 

@@ -72,6 +72,12 @@ pub(crate) const STALE_BINDING: &str = "stale binding";
 
 /// Error text of a server that knows no leader, or is not the leader itself.
 pub(crate) const NO_LEADER: &str = "No cluster leader";
+/// The start of the error for a linked site that does not answer, and Consul's text for a name that no site has.
+pub(crate) const SITE_UNREACHABLE: &str = "Remote DC has no server currently reachable";
+pub(crate) const NO_PATH_TO_DATACENTER: &str = "No path to datacenter";
+/// The error for any other call to a linked site.
+pub(crate) const STAYS_IN_SITE: &str =
+    "only calls on the catalog, health, keys and variables cross a link, and none in a session or as a stream";
 /// Error text of a server whose enrolment is revoked. It ends like [`NO_LEADER`], so that callers try another server.
 #[cfg(feature = "server")]
 pub(crate) const SERVER_REVOKED: &str = "this server's enrolment is revoked: No cluster leader";

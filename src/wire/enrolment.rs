@@ -124,6 +124,8 @@ wire_structs! {
         kept_authorities: String = "KeptAuthorities",
         /// The time until which it keeps that certificate, unless the generation changes.
         kept_until: i64 = "KeptUntil",
+        /// The answering server's datacenter. Empty from version 0.1.4.
+        datacenter: String = "Datacenter",
     }
     /// Argument of Holdfast.JoinTokenCreate.
     pub struct JoinTokenRequest {

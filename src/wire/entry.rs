@@ -28,11 +28,13 @@ pub(crate) mod key;
 pub(crate) mod kv;
 pub(crate) mod liveness;
 pub(crate) mod object;
+pub(crate) mod prepared;
 pub(crate) mod restore;
 pub(crate) mod secret;
 pub(crate) mod server;
 pub(crate) mod service;
 pub(crate) mod session;
+pub(crate) mod site;
 pub(crate) mod var;
 
 use self::codec::commands;
@@ -753,6 +755,32 @@ commands! {
         path: String,
         /// The number of the newest version that may be erased.
         up_to: u64,
+    },
+    /// Changes the links to other sites.
+    125 "FederationStateRequestType" SitesChange {
+        /// The change.
+        change: Box<site::SitesChange> as boxed,
+    },
+    /// Replaces the grant of a link.
+    126 "FederationStateRequestType" SiteGrant {
+        /// The ID of the link.
+        id: String,
+        /// The policy; `None` for the default.
+        rules: Option<String>,
+    },
+    /// Discards this site's key and its invitations, and ends all its links.
+    127 "FederationStateRequestType" SitesEnd,
+    /// Creates or replaces a prepared query.
+    128 "PreparedQueryRequestType" QuerySet {
+        /// The query, without its indexes.
+        query: Box<prepared::PreparedQuery> as boxed,
+        /// The index at which the writer has seen the query; 0 if it must not exist.
+        replaces: u64,
+    },
+    /// Deletes a prepared query.
+    129 "PreparedQueryRequestType" QueryDelete {
+        /// The query's ID.
+        id: String,
     },
 }
 

@@ -17,6 +17,9 @@ pub(crate) fn stranger(bytes: &[u8]) -> Option<&'static str> {
 /// has it.
 #[cfg(feature = "server")]
 pub(crate) const ENROLMENT: u8 = 0xe0;
+/// First byte of a connection from another site: TLS with the sites' own keys, then [`FirstByte::MultiplexV2`].
+#[cfg(feature = "server")]
+pub(crate) const SITE: u8 = 0xe2;
 
 /// First byte of a client of `holdfastd agent` that has no certificate: TLS, then its name and its token, then another
 /// first byte. Only holdfast has it.

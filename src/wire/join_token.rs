@@ -67,7 +67,7 @@ impl JoinToken {
 
     pub(crate) fn to_text(&self) -> String {
         let is_short = self.founder.is_empty() && !self.has_fixed_servers && !self.grants_profile;
-        let mut bytes = owned(|e| {
+        let bytes = owned(|e| {
             e.array(if is_short { FIELDS_MIN } else { FIELDS + usize::from(self.grants_profile) });
             self.role.encode(e);
             e.str(&self.region);
@@ -82,8 +82,7 @@ impl JoinToken {
                 e.bool(true);
             }
         });
-        bytes.extend(crc32c(&bytes).to_be_bytes());
-        format!("{JOIN_TOKEN_PREFIX}{FORMAT}{}", URL_SAFE_NO_PAD.encode(bytes))
+        format!("{JOIN_TOKEN_PREFIX}{FORMAT}{}", with_checksum(bytes))
     }
 
     /// Parses a token. White space is ignored, because terminals and mail wrap long lines.
@@ -95,10 +94,23 @@ impl JoinToken {
         let rest = text.strip_prefix(JOIN_TOKEN_PREFIX).ok_or("this is not a join token, which begins with hfj1-")?;
         let rest =
             rest.strip_prefix(FORMAT).ok_or("a later version has made this join token; upgrade holdfast here")?;
-        let bytes = URL_SAFE_NO_PAD.decode(rest).unwrap_or_default();
-        let intact = bytes.split_last_chunk().filter(|(fields, sum)| crc32c(fields).to_be_bytes() == **sum);
-        intact.and_then(|(fields, _)| decode(fields)).ok_or("the join token is incomplete or mistyped; copy it again")
+        intact_fields(rest)
+            .and_then(|fields| decode(&fields))
+            .ok_or("the join token is incomplete or mistyped; copy it again")
     }
+}
+
+/// Returns the fields of a token with their checksum, as text.
+pub(super) fn with_checksum(mut fields: Vec<u8>) -> String {
+    fields.extend(crc32c(&fields).to_be_bytes());
+    URL_SAFE_NO_PAD.encode(fields)
+}
+
+/// Returns the fields in a text from [`with_checksum`], unless it is damaged.
+pub(super) fn intact_fields(text: &str) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let (fields, sum) = bytes.split_last_chunk()?;
+    (crc32c(fields).to_be_bytes() == *sum).then(|| fields.to_vec())
 }
 
 fn decode(fields: &[u8]) -> Option<JoinToken> {

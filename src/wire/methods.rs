@@ -11,7 +11,9 @@ use super::body::{node_pool::*, operator::*, query::*, search::*, service::*, se
 use super::body::{var::history::*, var::*};
 use super::msgpack::{Msg, Raw};
 #[cfg(feature = "server")]
-use super::{body::service::health::*, body::silent_nodes, body::top::*, enrolment::*};
+use super::{
+    body::service::health::*, body::silent_nodes, body::site::prepared::*, body::site::*, body::top::*, enrolment::*,
+};
 
 /// An RPC method. Implement it to call a further method of Nomad's with its types.
 pub trait RpcMethod: Copy + 'static {
@@ -209,6 +211,8 @@ methods! {
     own NodePing = read("Holdfast.NodePing"): NodePingRequest => NodePingReply;
     own PolicyCas = write("Holdfast.PolicyCas"): Raw => GenericResponse;
     own PolicyDeleteCas = write("Holdfast.PolicyDeleteCas"): Raw => GenericResponse;
+    own QueryApply = write("Holdfast.QueryApply"): QueryApplyRequest => QueryApplyResponse;
+    own QueryRead = read("Holdfast.QueryRead"): QueryReadRequest => CatalogResponse;
     pub RecoveryKeyRead = read("Holdfast.RecoveryKeyRead"): GenericRequest => RecoveryKeyResponse;
     pub RecoveryKeyStatus = read("Holdfast.RecoveryKeyStatus"): GenericRequest => RecoveryKeyResponse;
     pub RecoveryKeyWrite = write("Holdfast.RecoveryKeyWrite"): RecoveryKeyWriteRequest => GenericResponse;
@@ -228,6 +232,14 @@ methods! {
         ServicePublishRequest => ServicePublishResponse;
     pub ServiceSummaries = read("Holdfast.ServiceSummaries"): GenericRequest => ServiceSummariesResponse;
     own SilentNodes = read("Holdfast.SilentNodes"): GenericRequest => silent_nodes::SilentNodes;
+    own SiteGrant = write("Holdfast.SiteGrant"): SiteGrantRequest => GenericResponse;
+    own SiteGreet = unstamped_write("Holdfast.SiteHello"): SiteHello => SiteHelloReply;
+    own SiteInvite = write("Holdfast.SiteInvite"): SiteInviteRequest => GenericResponse;
+    own SiteLink = write("Holdfast.SiteLink"): SiteLinkRequest => GenericResponse;
+    own SiteList = read("Holdfast.SiteList"): GenericRequest => SiteListResponse;
+    own SitePing = local("Holdfast.SitePing"): GenericRequest => SitePong;
+    own SitePrepare = unstamped_write("Holdfast.SitePrepare"): WriteOnly => GenericResponse;
+    own SiteUnlink = write("Holdfast.SiteUnlink"): SiteUnlinkRequest => GenericResponse;
     own HoldfastTop = local("Holdfast.Top"): TopRequest => TopResponse;
     pub VariableHistory = read("Holdfast.VariableHistory"): HistoryRequest => HistoryResponse;
     pub VariableHistoryErase = write("Holdfast.VariableHistoryErase"): EraseRequest => GenericResponse;

@@ -197,6 +197,12 @@ pub(crate) fn number_at(body: &[u8], name: &str) -> Option<u64> {
     Decoder::new(from_field(body, name)?).u64().ok()
 }
 
+/// Whether a field of `body` is `true`.
+#[cfg(feature = "server")]
+pub(crate) fn flag_at(body: &[u8], name: &str) -> bool {
+    from_field(body, name).is_some_and(|value| Decoder::new(value).bool() == Ok(true))
+}
+
 /// Returns a map without the fields `removed`, and with the encoded fields `added`. Returns `None` for anything else.
 #[cfg(feature = "server")]
 pub(crate) fn replace_fields(body: &[u8], removed: &[&str], added: &[(&str, Vec<u8>)]) -> Option<std::sync::Arc<[u8]>> {

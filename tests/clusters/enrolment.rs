@@ -21,6 +21,7 @@ mod replacements;
 mod revocations;
 #[cfg(feature = "postgres")]
 mod schedule;
+mod sites;
 mod undo;
 mod withdrawals;
 

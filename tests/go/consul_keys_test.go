@@ -138,7 +138,7 @@ func TestConsulOptionsOfAllRequests(t *testing.T) {
 	coordinates, _, err := c.Coordinate().Nodes(nil)
 	c.check(err)
 	c.equal("coordinates", len(coordinates), 0)
-	_, _, err = c.PreparedQuery().List(nil)
+	_, _, err = c.Event().List("", nil)
 	c.refused(err, 501, "not served")
 	c.refused(c.Agent().ServiceRegister(&consul.AgentServiceRegistration{Name: "vault"}), 501, "--agent")
 }

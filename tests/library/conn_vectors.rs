@@ -187,6 +187,7 @@ impl Player<'_> {
             Event::Proxied(_)
             | Event::Secured(_)
             | Event::Introduced(_)
+            | Event::Site(_)
             | Event::Answer { .. }
             | Event::Acked { .. }
             | Event::Http(_) => {

@@ -66,7 +66,7 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
         sample.lines().map(|line| line.strip_prefix('#').filter(|rest| is_key(rest)).unwrap_or(line)).collect();
     parse(&uncommented.join("\n"));
     // `listen.join`, `acl.initial_token_file` and the keys of Consul's HTTPS port have no public field to reset below.
-    let private = ["join = \"", "initial_token_file = ", "consul_https = "];
+    let private = ["join = \"", "join_wan = ", "initial_token_file = ", "consul_https = "];
     let is_public =
         |line: &&str| !private.iter().any(|start| line.starts_with(start)) && !line.contains("/consul-tls/");
     let mut whole = parse(&uncommented.iter().copied().filter(is_public).collect::<Vec<_>>().join("\n"));

@@ -48,6 +48,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-116", 116),
     ("command-117", 117),
     ("command-124", 124),
+    ("command-129", 129),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

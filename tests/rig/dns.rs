@@ -22,7 +22,12 @@ pub fn question_for(name: &str) -> Vec<u8> {
 
 /// Returns the last byte of each address of `NAME.service.consul`, or the response code.
 pub fn dig(daemon: &Daemon, name: &str) -> Result<Vec<u8>, u8> {
-    let (socket, asked, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), question(name), [0; 512]);
+    dig_for(daemon, &format!("{name}.service.consul"))
+}
+
+/// Like [`dig`], for any name.
+pub fn dig_for(daemon: &Daemon, name: &str) -> Result<Vec<u8>, u8> {
+    let (socket, asked, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), question_for(name), [0; 512]);
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.send_to(&asked, dns_of(daemon)).unwrap();
     let length = socket.recv(&mut response).unwrap();

@@ -27,7 +27,7 @@ pages() {
     else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
     for page in man/*.7.md; do
         grep -q '^```console' "$page" || continue
-        grep -rqF "${page#man/}" tests/{package,runner} tests/consul/move || fail "no script types the commands of $page"
+        grep -rqF "${page#man/}" tests/{package,runner} tests/consul/{move,sites} || fail "no script types the commands of $page"
     done
     if has shellcheck; then
         mapfile -t scripts < <(shell_scripts)

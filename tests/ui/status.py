@@ -9,6 +9,13 @@ from servers import answer, cluster
 VERDICT = 'return document.querySelector(".verdict").textContent'
 ROW = '[...document.querySelectorAll("tbody tr")].find(row => row.innerText.includes(arguments[0]))?.innerText'
 FACT = '[...document.querySelectorAll("dt")].find(one => one.textContent === arguments[0])?.nextSibling.textContent'
+# Answers in place of a server that has two links, and reports one of them as a condition too.
+SITES = '''const real = fetch;
+const Links = [{Name: 'dc2', Status: 'up', RoundTrip: 52e6, Fault: ''},
+    {Name: 'dc3', Status: 'down', RoundTrip: 0, Fault: '<b>no server answers</b>'}];
+const Conditions = [{Name: 'site_unreachable', Severity: 'degraded', Cause: 'dc3 is silent', Remedy: 'look there'}];
+window.fetch = async (path, options) => path.endsWith('/holdfast/sites') ? Response.json({Name: 'dc1', Links})
+    : path.endsWith('/health/servers') ? Response.json({Servers: [{Name: 's1', Conditions}]}) : real(path, options);'''
 
 
 @contextlib.contextmanager
@@ -83,4 +90,16 @@ def permitted(page, server):
     return [answer('/v1/var/', 404, 409), answer('/v1/holdfast/history/', 404), answer('/v1/node/', 404, 500)]
 
 
-TESTS = [permitted, at_a_follower, servers_down]
+def linked_sites(page, server):
+    """The overview lists the links if there are any, and counts one that is down as one problem."""
+    server.open(page, '/ui/')
+    page.see('healthy')
+    assert 'Linked sites' not in page.text()
+    server.open(page, '/ui/', script=SITES)
+    page.until(f'return {ROW}?.includes("52 ms")', 'dc2')
+    page.until(f'return {ROW}?.includes("<b>no server answers</b>")', 'dc3')
+    page.see('The link to the site dc3 is down.')
+    assert 'dc3 is silent' not in page.text()
+
+
+TESTS = [permitted, linked_sites, at_a_follower, servers_down]

@@ -101,7 +101,7 @@ fn service(agent: &Agent, service: &Definition) -> (String, Value) {
         indexes: None,
     };
     let mut json = row.to_json();
-    json["Datacenter"] = agent.datacenter().into();
+    json["Datacenter"] = agent.site.as_str().into();
     (details.id.clone(), json)
 }
 

@@ -136,7 +136,7 @@ pub(super) fn who_am_i(request: &Call<'_, AclWhoAmI>, state: &State, ctx: &Ctx) 
             Some(AclToken { policies: Some(vec![ANONYMOUS.to_owned()]), ..nobody(ANONYMOUS, "Anonymous Token") })
         }
         Identity::Token(token) => Some(with_secret(token, &args.query.auth_token, state, ctx)?),
-        Identity::Node(_) => None,
+        Identity::Node(_) | Identity::Site(_) => None,
     };
     let of_node = access.node(state).map_or(0, |node| node.create_index);
     let index = token.as_ref().map_or(of_node, |token| token.modify_index).max(1);

@@ -22,8 +22,10 @@ use crate::wire::class::{ACL_NOT_FOUND, ErrorKind, PERMISSION_DENIED};
 use crate::wire::methods::{CatalogRegister, RpcMethod};
 use crate::wire::patch::has_field;
 
+use super::caller_acl::CallerAcl;
 use super::identity::{Identity as SignedIdentity, Verification};
 use super::owner::Owner;
+use super::site::{SiteCaller, identify_site, is_site_token, link_of};
 use crate::api::answer::{DENIED, HandlerError};
 use crate::api::{Ctx, Request};
 
@@ -50,13 +52,15 @@ pub(in crate::api) enum Identity {
     Token(Arc<Token>),
     /// ID of a node that authenticated with its SecretID or a signed identity.
     Node(Arc<str>),
+    /// A caller at a linked site.
+    Site(Arc<SiteCaller>),
 }
 
 impl Identity {
     /// Returns the caller's row among Consul's tokens: that of the anonymous token for a caller without one.
     pub(in crate::api) fn consul_token<'a>(&self, state: &'a State) -> Option<&'a TokenRow> {
         match self {
-            Identity::AclsOff | Identity::Node(_) => None,
+            Identity::AclsOff | Identity::Node(_) | Identity::Site(_) => None,
             Identity::Anonymous => state.consul_acl().token(ANONYMOUS_ACCESSOR),
             Identity::Token(token) => state.consul_acl().token(&token.body.accessor_id),
         }
@@ -71,6 +75,7 @@ impl fmt::Debug for Identity {
             Identity::Anonymous => f.write_str("Anonymous"),
             Identity::Token(token) => write!(f, "Token({})", token.body.accessor_id),
             Identity::Node(id) => write!(f, "Node({id})"),
+            Identity::Site(caller) => f.write_str(&caller.label),
         }
     }
 }
@@ -81,7 +86,7 @@ pub(in crate::api) struct Authorization {
     /// The caller's identity.
     pub(in crate::api) identity: Identity,
     /// The caller's permissions.
-    pub(in crate::api) acl: Acl,
+    pub(in crate::api) acl: CallerAcl,
 }
 
 impl Authorization {
@@ -92,6 +97,7 @@ impl Authorization {
             Identity::Anonymous => Owner::Token(ANONYMOUS),
             Identity::Token(token) => Owner::Token(&token.body.accessor_id),
             Identity::Node(id) => Owner::Node(id),
+            Identity::Site(caller) => Owner::Token(&caller.label),
         }
     }
 
@@ -114,7 +120,7 @@ impl Authorization {
     /// Returns the names of the caller's policies, held directly or through roles, including those that do not exist.
     pub(in crate::api) fn policy_names<'a>(&'a self, state: &'a State) -> Vec<&'a str> {
         match &self.identity {
-            Identity::AclsOff | Identity::Node(_) => Vec::new(),
+            Identity::AclsOff | Identity::Node(_) | Identity::Site(_) => Vec::new(),
             Identity::Anonymous => vec![ANONYMOUS],
             Identity::Token(token) => policy_names(token, state),
         }
@@ -123,6 +129,9 @@ impl Authorization {
     /// Returns the index of the last change to the caller's permissions, or 0 if they have not changed since its token
     /// was created. A list that omits what the caller may not see changes at that index too.
     pub(in crate::api) fn changed_at(&self, state: &State) -> Index {
+        if let Identity::Site(caller) = &self.identity {
+            return Index(caller.changed_at);
+        }
         // A policy or role that is missing was deleted at its table's last change at the latest.
         let of_policy = |name| state.policy(name).map_or(state.policies_index().0, |policy| policy.body.modify_index);
         let of_policies = self.policy_names(state).into_iter().map(of_policy).max().unwrap_or(0);
@@ -137,9 +146,11 @@ impl Authorization {
 
     /// Whether the caller has sent one of Consul's tokens, other than a management token.
     pub(in crate::api) fn has_consul_token(&self, state: &State) -> bool {
-        matches!(self.identity, Identity::Token(_))
-            && !self.acl.management
-            && self.identity.consul_token(state).is_some()
+        match &self.identity {
+            Identity::Token(_) => !self.acl.management && self.identity.consul_token(state).is_some(),
+            Identity::Site(caller) => caller.is_consul_token,
+            _ => false,
+        }
     }
 
     /// Whether the caller's token holds this role.
@@ -239,9 +250,10 @@ pub(in crate::api) fn identify_for_consul(
     };
     let consul = identity.consul_token(state).filter(|_| !acl.management);
     let consul = consul.and_then(|token| state.consul_acl().grant(token, &ctx.server.datacenter));
-    let acl = match consul {
-        Some(policies) => acl.with_consul(ConsulAcl::new(policies, ctx.consul_allows())),
-        None => acl,
+    let acl = match (consul, &identity) {
+        (Some(policies), _) => acl.map(|own| own.with_consul(ConsulAcl::new(policies, ctx.consul_allows()))),
+        (None, Identity::Site(caller)) => acl.map(|own| own.with_consul(caller.consul.clone())),
+        (None, _) => acl,
     };
     Ok(Authorization { identity, acl })
 }
@@ -277,11 +289,15 @@ pub(in crate::api) fn page_access(
 
 /// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.
 pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
+    // A grant counts also where ACLs are off.
+    if is_site_token(auth_token) {
+        return identify_site(auth_token, state, ctx);
+    }
     if !ctx.server.acl_enabled {
-        return Ok(Authorization { identity: Identity::AclsOff, acl: Acl::everything() });
+        return Ok(Authorization { identity: Identity::AclsOff, acl: Acl::everything().into() });
     }
     if auth_token.is_empty() {
-        return Ok(Authorization { identity: Identity::Anonymous, acl: acl_of(&[ANONYMOUS], state) });
+        return Ok(Authorization { identity: Identity::Anonymous, acl: acl_of(&[ANONYMOUS], state).into() });
     }
     let node = if is_uuid(auth_token) {
         if let Some(token) = state.token_by_secret(auth_token) {
@@ -295,15 +311,18 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
             Err(error) => return by_token(state.token_by_secret(auth_token).ok_or(error)?, state, ctx),
         }
     };
-    Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
+    Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default().into() })
 }
 
 /// Returns the keys of all that decides the permissions of a caller: its token with its roles and policies, whether or not
 /// they exist, or else its node.
 pub(crate) fn permission_keys(auth_token: &str, state: &State, ctx: &Ctx) -> Vec<WatchKey> {
+    if is_site_token(auth_token) {
+        return vec![WatchKey::sites()];
+    }
     let Ok(access) = identify_for_consul(auth_token, state, ctx) else { return vec![WatchKey::acl()] };
     let (accessor_id, roles) = match &access.identity {
-        Identity::AclsOff => return Vec::new(),
+        Identity::AclsOff | Identity::Site(_) => return Vec::new(),
         Identity::Node(id) => return vec![WatchKey::node(id)],
         Identity::Anonymous => (ANONYMOUS_ACCESSOR, None),
         Identity::Token(token) => (token.body.accessor_id.as_str(), token.body.roles.as_deref()),
@@ -326,6 +345,9 @@ pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> 
 
 /// Whether `auth_token` looks like a secret, but belongs to no token or node. It may have been created after `state`.
 pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bool {
+    if is_site_token(auth_token) {
+        return link_of(auth_token, state).is_none();
+    }
     // Verifying a node's identity would be costly.
     let is_signed = auth_token.starts_with(SIGNED_START) && auth_token.split('.').count() == 3;
     !is_signed
@@ -351,7 +373,7 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
         Permission::AclOrManagement => acl.management || acl.writes_consul_acls().is_some(),
         Permission::Rule(_) if acl.has_consul_rules() && method == CatalogRegister::NAME => true,
         Permission::NodeRead | Permission::AgentRead | Permission::Variables(_) | Permission::Rule(_) => {
-            acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
+            acl.has_policies() || matches!(identity, Identity::Node(_))
         }
         _ => true,
     })
@@ -359,6 +381,9 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
 
 /// Returns the size of the policies that apply to a token, in bytes, which bounds the time of a permission check.
 pub(in crate::api) fn rules_bytes(auth_token: &str, state: &State) -> usize {
+    if let Some((row, rules)) = link_of(auth_token, state) {
+        return rules.len() + row.link.grant.as_ref().map_or(0, String::len);
+    }
     let token = Some(auth_token).filter(|secret| !secret.is_empty()).and_then(|secret| state.token_by_secret(secret));
     let (names, accessor) = match token {
         Some(token) => (policy_names(token, state), token.body.accessor_id.as_str()),
@@ -375,7 +400,7 @@ fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Authorizatio
         return Err(AuthError::Expired);
     }
     let acl = if token.is_management() { Acl::everything() } else { acl_of(&policy_names(token, state), state) };
-    Ok(Authorization { identity: Identity::Token(Arc::clone(token)), acl })
+    Ok(Authorization { identity: Identity::Token(Arc::clone(token)), acl: acl.into() })
 }
 
 /// Verifies a signed identity and returns its node.

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod cache;
+pub(in crate::api) mod caller_acl;
 pub(crate) mod certificates;
 pub(crate) mod identity;
 pub(crate) mod introduction;
@@ -9,5 +10,6 @@ pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod owner;
 pub(crate) mod secrets;
+pub(crate) mod site;
 pub(crate) mod stored;
 mod token_id;

@@ -30,6 +30,7 @@ impl Authorization {
             Identity::AclsOff | Identity::Anonymous => ANONYMOUS.to_owned(),
             Identity::Token(token) => holder_name(token),
             Identity::Node(_) => String::new(),
+            Identity::Site(caller) => caller.label.clone(),
         }
     }
 }

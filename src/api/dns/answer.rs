@@ -118,15 +118,6 @@ pub(super) fn address_bytes(address: IpAddr) -> usize {
     if address.is_ipv4() { 4 } else { 16 }
 }
 
-/// Keeps at most `count` items, which are drawn at random and in a random order.
-fn draw<T>(items: &mut Vec<T>, count: usize, rng: &mut Rng) {
-    for nth in 0..count.min(items.len().saturating_sub(1)) {
-        let other = nth + rng.below((items.len() - nth) as u64) as usize;
-        items.swap(nth, other);
-    }
-    items.truncate(count);
-}
-
 /// Returns the most items that a configured limit allows.
 fn allowed_by(limit: usize) -> usize {
     if limit == 0 { usize::MAX } else { limit }
@@ -154,7 +145,7 @@ impl Zone<'_> {
     /// Returns `.DC.DOMAIN`, without the datacenter if its name cannot stand there.
     pub(super) fn suffix(self) -> String {
         let label = self.datacenter.to_ascii_lowercase();
-        let has_label = is_label(label.as_bytes()) && !["service", "addr", "node"].contains(&&*label);
+        let has_label = is_label(label.as_bytes()) && !["service", "addr", "node", "query"].contains(&&*label);
         if has_label { [".", &label, ".", self.domain].concat() } else { [".", self.domain].concat() }
     }
 
@@ -218,7 +209,7 @@ impl Question {
             return Answer::Outside(Aliases(chain));
         }
         let mut all: Vec<_> = addresses_of(meaning_of(last, followed)).filter(|it| self.asks_for(*it)).collect();
-        draw(&mut all, allowed_by(zone.a_record_limit), rng);
+        rng.draw(&mut all, allowed_by(zone.a_record_limit));
         Answer::Response(self.with_target(zone, &Aliases(chain), &Addresses { all, ttl_seconds: zone.ttl_seconds }))
     }
 
@@ -318,7 +309,7 @@ impl Question {
             return self.no_data(zone);
         }
         let wanted = all.len().min(allowed_by(zone.a_record_limit));
-        draw(&mut all, wanted.min(self.records_max(zone)), rng);
+        rng.draw(&mut all, wanted.min(self.records_max(zone)));
         all.truncate(self.fitting(all.iter().map(|it| ASKED.len() + RECORD_BYTES + address_bytes(*it))));
         self.records(zone, all.len() < wanted, |mut answers| {
             all.iter().try_for_each(|address| answers.push(AddressRecord(ASKED, *address, zone.ttl_seconds)))?;
@@ -350,7 +341,7 @@ impl Question {
             }))
         };
         let wanted = all.len();
-        draw(&mut all, self.records_max(zone), rng);
+        rng.draw(&mut all, self.records_max(zone));
         let has_glue = self.is_over_udp && fitting(&all, false) < wanted;
         all.truncate(fitting(&all, has_glue));
         self.records(zone, all.len() < wanted, |mut answers| {

@@ -11,6 +11,7 @@ use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
 use domain::base::{Header, Message, Name, ToName};
 use smallvec::SmallVec;
 
+use crate::api::site::names::{Named, SiteNames};
 use crate::base::rng::Rng;
 use crate::base::service::zone::is_label;
 
@@ -38,6 +39,8 @@ pub(crate) struct Zone<'a> {
     pub(crate) domain: &'a str,
     pub(crate) datacenter: &'a str,
     pub(crate) region: &'a str,
+    /// The names of the sites. Without them, `datacenter` is the only one.
+    pub(crate) sites: Option<&'a SiteNames>,
     /// The address of the zone's name server, which is this process.
     pub(crate) address: Option<IpAddr>,
     pub(crate) ttl_seconds: u32,
@@ -63,6 +66,8 @@ pub(crate) struct Question {
     is_over_udp: bool,
     /// The tag that the instances must have.
     pub(crate) tag: Option<Vec<u8>>,
+    /// The other site that the name is in, if any.
+    pub(crate) site: Option<String>,
     /// Whether the name is that of a node, which has no SRV record.
     is_of_node: bool,
 }
@@ -84,6 +89,17 @@ pub(crate) enum Lookup {
     Node(String, bool),
     /// The node or service that has an address. Without one, the question is outside the zone.
     Owner(IpAddr),
+    /// The results of a prepared query.
+    Query(String),
+    /// One of these at the site with this name.
+    Abroad(String, Box<Lookup>),
+}
+
+impl Lookup {
+    /// Whether the answer may have to come from another site.
+    pub(crate) fn may_cross(&self) -> bool {
+        matches!(self, Lookup::Query(_) | Lookup::Abroad(..))
+    }
 }
 
 /// The meaning of a name in the zone.
@@ -94,6 +110,7 @@ pub(super) enum Subject {
     Address(IpAddr),
     Service(String, Option<Vec<u8>>),
     Node(String),
+    Query(String),
 }
 
 /// Returns whether a name is `parent` after a dot, in any letter case.
@@ -112,7 +129,7 @@ fn udp_bytes_max(peer: IpAddr) -> u16 {
     }
 }
 
-impl Zone<'_> {
+impl<'a> Zone<'a> {
     /// Decides how to serve a message.
     pub(crate) fn plan(self, bytes: &[u8], transport: Transport) -> Plan {
         let Some(message) = Message::from_slice(bytes).ok().filter(|it| !it.header().qr()) else { return Plan::Ignore };
@@ -129,19 +146,27 @@ impl Zone<'_> {
             _ if !is_query => question.error(OptRcode::NOTIMP),
             _ if version > 0 => question.error(OptRcode::BADVERS),
             Some(_) if question.kind == Rtype::SOA => question.start_of_authority(self),
-            Some(inner) => match self.subject(inner) {
-                Some(Subject::Service(name, tag)) => {
-                    return Plan::Lookup(Lookup::Service(name), Question { tag, ..question });
+            Some(inner) => {
+                let (site, subject) = self.subject(inner).map_or((None, None), |(site, it)| (site, Some(it)));
+                let look_up = |lookup, question| {
+                    let lookup = site.iter().fold(lookup, |it, site| Lookup::Abroad(site.clone(), Box::new(it)));
+                    Plan::Lookup(lookup, Question { site: site.clone(), ..question })
+                };
+                match subject {
+                    Some(Subject::Service(name, tag)) => {
+                        return look_up(Lookup::Service(name), Question { tag, ..question });
+                    }
+                    Some(Subject::Query(name)) => return look_up(Lookup::Query(name), question),
+                    Some(Subject::Node(name)) => {
+                        let has_meta = [Rtype::TXT, Rtype::ANY].contains(&question.kind);
+                        return look_up(Lookup::Node(name, has_meta), Question { is_of_node: true, ..question });
+                    }
+                    Some(Subject::Address(address)) => question.addresses(self, vec![address], &mut Rng::from_seed(0)),
+                    Some(Subject::Apex) => question.apex(self),
+                    Some(Subject::Branch) => question.no_data(self),
+                    None => question.negative(self, OptRcode::NXDOMAIN),
                 }
-                Some(Subject::Node(name)) => {
-                    let has_meta = [Rtype::TXT, Rtype::ANY].contains(&question.kind);
-                    return Plan::Lookup(Lookup::Node(name, has_meta), Question { is_of_node: true, ..question });
-                }
-                Some(Subject::Address(address)) => question.addresses(self, vec![address], &mut Rng::from_seed(0)),
-                Some(Subject::Apex) => question.apex(self),
-                Some(Subject::Branch) => question.no_data(self),
-                None => question.negative(self, OptRcode::NXDOMAIN),
-            },
+            }
             None if is_served => {
                 return match machines::reversed_address(labels).filter(|_| question.kind == Rtype::PTR) {
                     Some(address) => Plan::Lookup(Lookup::Owner(address), question),
@@ -165,43 +190,77 @@ impl Zone<'_> {
         host == self.domain || is_below(host.as_bytes(), self.domain.as_bytes())
     }
 
-    /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.
+    /// Interprets a host name in lower case without a final dot. Returns `None` unless it can exist at this site.
     pub(super) fn subject_of_host(self, host: &str) -> Option<Subject> {
         let labels: SmallVec<&[u8], 8> = host.split('.').map(str::as_bytes).collect();
-        self.subject(self.inside(&labels)?)
+        match self.subject(self.inside(&labels)?)? {
+            (None, subject) if !matches!(subject, Subject::Query(_)) => Some(subject),
+            _ => None,
+        }
     }
 
-    /// Interprets the labels before the zone's name, in lower case. Returns `None` if the name cannot exist.
-    fn subject(self, mut labels: &[&[u8]]) -> Option<Subject> {
-        let is_own =
-            |label: &[u8]| [self.datacenter, self.region].iter().any(|it| label.eq_ignore_ascii_case(it.as_bytes()));
+    /// Interprets a label that stands where a site's name may.
+    fn site(self, label: &[u8]) -> Named<'a> {
+        let is = |name: &str| label.eq_ignore_ascii_case(name.as_bytes());
+        match self.sites.zip(str::from_utf8(label).ok()) {
+            _ if is(self.region) => Named::Own,
+            Some((sites, name)) => sites.find(name),
+            None if is(self.datacenter) => Named::Own,
+            None => Named::Nothing,
+        }
+    }
+
+    /// Interprets the labels before the zone's name, in lower case, and returns the other site that they name, if any.
+    /// Returns `None` if the name cannot exist.
+    fn subject(self, mut labels: &[&[u8]]) -> Option<(Option<String>, Subject)> {
         match labels {
-            [] => return Some(Subject::Apex),
-            [b"ns"] => return Some(self.address.map_or(Subject::Branch, Subject::Address)),
+            [] => return Some((None, Subject::Apex)),
+            [b"ns"] => return Some((None, self.address.map_or(Subject::Branch, Subject::Address))),
             _ => {}
         }
+        let mut site = None;
         // Consul's names may end with the datacenter, and with its only namespace and partition.
         loop {
-            labels = match labels {
-                [] | [b"dc" | b"ns" | b"ap"] => return Some(Subject::Branch),
-                [.., b"service" | b"addr" | b"node"] => break,
-                [rest @ .., b"default", b"ns" | b"ap"] => rest,
-                [rest @ .., name, b"dc"] if is_own(name) => rest,
-                [rest @ .., name] if is_own(name) => rest,
-                _ => break,
+            let (rest, name) = match labels {
+                [] | [b"dc" | b"ns" | b"ap"] | [.., b"service" | b"addr" | b"node" | b"query"] => break,
+                [rest @ .., b"default", b"ns" | b"ap"] => {
+                    labels = rest;
+                    continue;
+                }
+                [rest @ .., name, b"dc"] | [rest @ .., name] => (rest, name),
             };
+            match self.site(name) {
+                Named::Own if site.is_none() => {}
+                Named::Linked(name) if site.is_none() => site = Some(name.to_owned()),
+                Named::Undecided if site.is_none() && is_label(name) && !name.starts_with(b"_") => {
+                    site = String::from_utf8(name.to_vec()).ok();
+                }
+                _ => break,
+            }
+            labels = rest;
         }
+        Some((site, Zone::subject_in_site(labels)?))
+    }
+
+    fn subject_in_site(labels: &[&[u8]]) -> Option<Subject> {
         let service = |name: &[u8], tag| {
             let name = str::from_utf8(name).ok().filter(|name| is_label(name.as_bytes()))?;
             Some(Subject::Service(name.to_owned(), tag))
         };
         match labels {
-            [b"service" | b"addr" | b"node"] | [[b'_', ..]] | [[b'_', ..], b"service"] => Some(Subject::Branch),
+            [] | [b"dc" | b"ns" | b"ap"] | [[b'_', ..], b"query"] => Some(Subject::Branch),
+            [[b'_', first @ ..], rest @ .., [b'_', ..], b"query"] => {
+                String::from_utf8([&[first], rest].concat().join(&b'.')).ok().map(Subject::Query)
+            }
+            [b"service" | b"addr" | b"node" | b"query"] | [[b'_', ..]] | [[b'_', ..], b"service"] => {
+                Some(Subject::Branch)
+            }
             [[b'_', name @ ..], [b'_', tag @ ..]] | [[b'_', name @ ..], [b'_', tag @ ..], b"service"] => {
                 service(name, Some(tag.to_vec()).filter(|tag| tag != b"tcp"))
             }
             [tag @ .., name, b"service"] => service(name, (!tag.is_empty()).then(|| tag.join(&b'.'))),
             [name @ .., b"node"] => String::from_utf8(name.join(&b'.')).ok().map(Subject::Node),
+            [name @ .., b"query"] => String::from_utf8(name.join(&b'.')).ok().map(Subject::Query),
             [digits, b"addr"] => {
                 let bytes = hex::decode(digits).ok()?;
                 let v4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
@@ -238,6 +297,7 @@ impl Question {
             response_bytes_max: limit.into(),
             is_over_udp: transport != Transport::Tcp,
             tag: None,
+            site: None,
             is_of_node: false,
         };
         Some((question, version))

@@ -12,6 +12,7 @@ use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 const ZONE: Zone<'_> = Zone {
     domain: "consul",
     datacenter: "dc1",
+    sites: None,
     region: "global",
     address: Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST)),
     ttl_seconds: 0,

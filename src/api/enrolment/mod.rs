@@ -69,7 +69,7 @@ pub(crate) fn lacks_authority_key(state: &State, ctx: &Ctx) -> bool {
 }
 
 /// Returns the RPC addresses of the members, sorted.
-fn server_addresses(ctx: &Ctx) -> Vec<String> {
+pub(crate) fn server_addresses(ctx: &Ctx) -> Vec<String> {
     let members = ctx.servers.iter().filter(|server| server.is_member && !server.rpc_addr.is_empty());
     let mut addresses: Vec<String> = members.map(|server| server.rpc_addr.clone()).collect();
     addresses.sort();
@@ -294,6 +294,7 @@ pub(super) fn renew(request: &Call<'_, EnrolmentRenew>, state: &State, ctx: &Ctx
         || state.enrolment(&args.founder).is_some() || state.enrolments().any(|row| row.join_token == args.join_token);
     let issued = IssuedCertificate {
         servers: server_addresses(ctx),
+        datacenter: ctx.server.datacenter.clone(),
         is_from_leader: ctx.is_leader,
         member_ids: members.map(|server| server.id.clone()).collect(),
         lists_token,

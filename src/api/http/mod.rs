@@ -31,12 +31,12 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub(crate) use self::body::go_time_of;
-pub(crate) use self::consul::read_registration;
 pub(crate) use self::consul::{
     ConsulAgent, ConsulNode, owners_of_lone_checks, read_file, service_bodies, unserved_route,
 };
 pub(crate) use self::consul::{ConsulRendering, meta_headers as consul_meta_headers};
 pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
+pub(crate) use self::consul::{read_query, read_registration};
 pub(crate) use self::origin_policy::{OriginPolicy, is_health_check};
 pub(crate) use self::origin_policy::{token_of, token_to_verify};
 pub(crate) use self::probes::{PROBE_HEADER, is_probe};

@@ -33,8 +33,8 @@ static FILES: &[File] = files! {
     "history/stores.js" "history/versions.js" "icon.svg" "items.js" "link.js" "list.js" "load.js" "locks.js" "main.js"
     "metrics.js" "node.js" "nodes.js" "overview.js" "panel.js" "plot.js" "position.js" "problems.js" "rights.js"
     "search.js" "services/checks.js" "services/health.js" "services/instances.js" "services/servers.js"
-    "services/views.js" "session.js" "silence.js" "style.css" "tabs.js" "tree.js" "unsaved.js" "variables.js"
-    "windows.js" "words.js" "write.js"
+    "services/views.js" "session.js" "silence.js" "sites/links.js" "style.css" "tabs.js" "tree.js" "unsaved.js"
+    "variables.js" "windows.js" "words.js" "write.js"
 };
 
 /// The path below which the page calls holdfast's API on the Consul port.
@@ -80,7 +80,7 @@ pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
     ];
     let body = match *name == "index.html" && ask.info.is_below_consul {
         true => {
-            let datacenter = utf8_percent_encode(&ask.info.agent.datacenter, NON_ALPHANUMERIC);
+            let datacenter = utf8_percent_encode(ask.info.agent.datacenter(), NON_ALPHANUMERIC);
             let start = format!("<html data-api=\"{API}\" data-datacenter=\"{datacenter}\" ");
             String::from_utf8_lossy(content).replacen("<html ", &start, 1).into_bytes()
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::answer::{Call, HandlerError, HandlerResult, blocking, body, coded, nanos, query_meta};
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::memory::ListLimit;
@@ -16,7 +17,7 @@ use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::base::time::parse_go_duration;
 use crate::state::State;
-use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::acl::rules::VarCapability;
 use crate::state::kv::{KvSession, NEVER, missing_check, session_not_found};
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
@@ -121,7 +122,7 @@ struct Place<'a> {
     /// The node of a session without a TTL.
     tied: Option<&'a Arc<Node>>,
     has_ttl: bool,
-    acl: &'a Acl,
+    acl: &'a CallerAcl,
 }
 
 /// Validates the checks of a new session, and sets their node: the one that it is tied to, that of the calling agent,
@@ -161,7 +162,12 @@ fn located(
 
 /// Refuses a check that the caller may not read like a missing one, since the other errors would reveal its status.
 /// Without `acl`, the caller may read those of the node and of the namespace.
-fn require_readable(checks: &KvSessionChecks, acl: Option<&Acl>, namespace: &str, state: &State) -> Result<(), String> {
+fn require_readable(
+    checks: &KvSessionChecks,
+    acl: Option<&CallerAcl>,
+    namespace: &str,
+    state: &State,
+) -> Result<(), String> {
     let node = state.node(&checks.node_id).map_or("", |node| &node.name);
     let reads_node = acl.is_none_or(|acl| acl.reads_consul_node(node));
     let of_node = state.node_report(&checks.node_id).filter(|_| reads_node).map(|report| (None, &report.checks));

@@ -6,10 +6,10 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::base::id::Index;
 use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
-use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::node_call::{
@@ -33,14 +33,14 @@ use crate::api::memory::{SMALL_LIST_BYTES, check_list};
 use crate::api::{Ctx, Request};
 
 /// Whether the caller may read nodes, or may read this one in Consul's catalog.
-pub(in crate::api) fn may_see(node_id: &str, acl: &Acl, state: &State) -> bool {
+pub(in crate::api) fn may_see(node_id: &str, acl: &CallerAcl, state: &State) -> bool {
     acl.node_read() || state.node(node_id).is_some_and(|node| acl.reads_consul_node(&node.name))
 }
 
 type Seen<'a> = Cow<'a, Arc<Node>>;
 
 /// Returns a node as far as the caller may read it. Consul's policies allow only what the catalog has.
-fn seen<'a>(node: &'a Arc<Node>, acl: &Acl) -> Option<Seen<'a>> {
+fn seen<'a>(node: &'a Arc<Node>, acl: &CallerAcl) -> Option<Seen<'a>> {
     if acl.node_read() {
         return Some(Cow::Borrowed(node));
     }
@@ -133,7 +133,7 @@ fn list_some(
 fn page<'a>(
     state: &'a State,
     query: &'a QueryOptions,
-    (pool, acl): (Option<&'a str>, &Acl),
+    (pool, acl): (Option<&'a str>, &CallerAcl),
     filter: Option<&Filter>,
 ) -> Result<(Vec<Seen<'a>>, String), HandlerError> {
     let rows = state.nodes_in(&page::span(query)).filter(|node| pool.is_none_or(|pool| *node.node_pool == *pool));

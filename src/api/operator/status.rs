@@ -194,6 +194,7 @@ pub(in crate::api) fn servers(request: &Call<'_, HoldfastServers>, state: &State
             .collect(),
         cluster: ctx.cluster_id.to_string(),
         datacenter: ctx.server.datacenter.clone(),
+        sites: state.site_names(),
         ..ServersResponse::default()
     };
     reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
@@ -203,7 +204,7 @@ pub(in crate::api) fn servers(request: &Call<'_, HoldfastServers>, state: &State
     }
     if reply.mark == args.known && !request.last_run {
         let max_query_time = Duration::from_nanos(u64::try_from(args.query.max_query_time).unwrap_or(0));
-        let keys = generation.map(|_| WatchKey::authority()).into_iter().collect();
+        let keys = generation.map(|_| WatchKey::authority()).into_iter().chain([WatchKey::sites()]).collect();
         return Ok(Outcome::Park(Park { keys, max_query_time, ..Park::default() }));
     }
     if !args.challenge.is_empty() && !ctx.server.gossip_secret.0.is_empty() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::api::answer::{Call, HandlerError, HandlerResult, body, coded, stored};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::auth::site::is_site_token;
 use crate::api::methods::Row;
 use crate::api::node::leave;
 use crate::api::outcome::{Finish, Outcome};
@@ -25,6 +26,7 @@ use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistra
 use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::methods::{CatalogBatch, CatalogDeregister, CatalogRegister};
+use crate::wire::patch::text_at;
 
 use super::delete::misdirected;
 use super::published::publishes;
@@ -220,7 +222,9 @@ fn admit_by_name(
 
 pub(in crate::api) fn require_place(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
     debug_assert!(Row::of(request.method).agentless, "{}", request.method);
-    let is_admitted = ctx.server.acl_enabled || ctx.server.is_open || request.caller.is_on_loopback();
+    // The grant of a link stands in for ACLs.
+    let is_from_site = || text_at(request.body, &["AuthToken"]).is_some_and(is_site_token);
+    let is_admitted = ctx.server.acl_enabled || ctx.server.is_open || request.caller.is_on_loopback() || is_from_site();
     if is_admitted { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::api::node::read::may_see;
 use crate::base::service::CheckStatus;
 use crate::config::node::url::CheckUrl;
 use crate::state::State;
-use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::ShownHealth;
 use crate::wire::body::service::{HealthCheck, ServiceInstance};
@@ -182,7 +182,7 @@ pub(super) fn consul_rows(
 
 /// Returns the checks of a node and the conditions of its agent. A caller that may not read the node gets only the names
 /// and the statuses of the checks, and one that may read it in the catalog also their outputs.
-pub(super) fn node_health(node_id: &str, acl: &Acl, state: &State) -> ShownHealth {
+pub(super) fn node_health(node_id: &str, acl: &CallerAcl, state: &State) -> ShownHealth {
     let Some(report) = state.node_report(node_id) else { return ShownHealth::default() };
     let checks = node_rows("", &report.checks, [0; 2]).map(CheckRow::shown);
     if acl.node_read() {
@@ -197,7 +197,7 @@ pub(super) fn node_health(node_id: &str, acl: &Acl, state: &State) -> ShownHealt
 }
 
 /// Writes an instance as a [`ServiceInstance`]. `stands_in` is as in [`Instance::health`].
-pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, state: &State, e: &mut Encoder) {
+pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &CallerAcl, state: &State, e: &mut Encoder) {
     let mut health = node_health(&instance.node.id, acl, state);
     health.checks.splice(..0, instance.own_checks().map(|record| CheckRow::of_instance(instance, record).shown()));
     // The catalog does not show what an agent's check calls.

@@ -197,6 +197,7 @@ impl World {
             Outcome::Park(park) => CallResult::Park(park),
             Outcome::ToNode(call) => CallResult::ToNode(call),
             other @ (Outcome::Propose { .. }
+            | Outcome::FailOver { .. }
             | Outcome::ProposeFromReserve(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }

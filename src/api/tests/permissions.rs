@@ -73,6 +73,8 @@ pub(super) fn arguments_of(name: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("RoleName", text("planted")),
         ("ACLRoleIDs", list_of(&["planted"])),
         ("View", text("catalog/nodes")),
+        ("Action", text("create")),
+        ("Query", map(&[("Name", text("planted"))])),
         ("Eligibility", text("ineligible")),
         ("Topics", map(&[("Node", list_of(&["*"]))])),
     ];

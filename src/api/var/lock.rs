@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::api::var::read::ALL_NAMESPACES;
 use crate::state::State;
-use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::acl::rules::VarCapability;
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::QueryOptions;
@@ -109,7 +110,7 @@ fn page_of(
     state: &State,
     ctx: &Ctx,
     query: &QueryOptions,
-    acl: &Acl,
+    acl: &CallerAcl,
     filter: Option<&Filter>,
 ) -> Result<(Vec<LockStub>, String), HandlerError> {
     let listed = |var: &Var| {

@@ -8,9 +8,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::acl::rules::VarCapability;
 use crate::state::secret::copies::Holder;
 use crate::state::table::Span;
 use crate::state::var::{Var, VarLock};
@@ -84,7 +85,7 @@ type LockIds<'a> = BTreeMap<(&'a str, &'a str), String>;
 ///
 /// # Errors
 /// This server cannot decrypt the ID.
-fn visible_lock_id(var: &Var, acl: &Acl, state: &State, ctx: &Ctx) -> Result<Option<String>, HandlerError> {
+fn visible_lock_id(var: &Var, acl: &CallerAcl, state: &State, ctx: &Ctx) -> Result<Option<String>, HandlerError> {
     let (true, Var { namespace, path, lock: Some(lock), .. }) = (acl.management, var) else { return Ok(None) };
     match reveal(Holder::Lock(namespace, path), &lock.id, state, ctx) {
         Err(HandlerError::Text(code, why)) => {
@@ -207,7 +208,7 @@ fn page_of<'a>(
     state: &'a State,
     ctx: &Ctx,
     query: &'a QueryOptions,
-    acl: &Acl,
+    acl: &CallerAcl,
     filter: Option<&Filter>,
     lock_ids: &mut LockIds<'a>,
 ) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {

@@ -145,6 +145,10 @@ pub static CONDITIONS: &[Group] = conditions! {
         /// Another cluster contacts this server, because one of its members had this address. Remove that member there,
         /// or, if this server lost its data, empty its data directory and let it join.
         other_cluster,
+        /// No server of a linked site answers. `holdfast site list` names it (holdfast-sites(7)).
+        site_unreachable,
+        /// The link to a site is off after a restore, or has been ended. Resume it, link the site again, or unlink it.
+        site_link_off,
         /// Lines of the audit log were lost within the last minute, or its writes fail or hang. With `audit.enforce`,
         /// calls are refused.
         audit_failing,

@@ -21,12 +21,12 @@ Example: sudo holdfast consul check /etc/consul.d")]
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Copy Consul's policies, roles, tokens, keys and external nodes; only reads from Consul
+    /// Copy Consul's policies, roles, tokens, keys, prepared queries and external nodes; only reads from Consul
     ///
     /// Consul may have version 1.7 to 1.22. Auth methods of the type jwt are copied too, but sessions are not. Without
     /// --force, the command changes nothing and exits with status 1 if it would undo somebody's writes, or if the last
-    /// import was from another cluster. --force deletes every key, Consul token and external node that Consul lacks.
-    /// After the move, you can purge the variable holdfast/consul-import.
+    /// import was from another cluster. --force deletes every key, Consul token, prepared query and external node that
+    /// Consul lacks. After the move, you can purge the variable holdfast/consul-import.
     ///
     /// Its environment may also set CONSUL_HTTP_TOKEN_FILE, CONSUL_HTTP_AUTH, CONSUL_HTTP_SSL,
     /// CONSUL_HTTP_SSL_VERIFY, CONSUL_CACERT, CONSUL_CAPATH, CONSUL_CLIENT_CERT, CONSUL_CLIENT_KEY and

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
+use crate::api::site::names::check_name;
 use crate::base::host::{Host, not_an_address, split_address};
 use crate::base::time;
 
@@ -17,9 +18,13 @@ fn parse_address(text: &str) -> Result<String, String> {
     Host::parse_with_port(text).map(|_| text.to_owned()).ok_or_else(|| not_an_address(text, "the host is wrong"))
 }
 
+fn parse_datacenter(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
 /// Checks the prefix of a tree of variables. An empty part is refused, since `"$TEAM/"` would grant all variables if the
 /// shell's variable were unset.
-fn parse_prefix(text: &str) -> Result<String, String> {
+pub(super) fn parse_prefix(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
     let has_empty_part = text.strip_suffix('/').unwrap_or(text).split('/').any(str::is_empty);
     if text == "*" || (text.len() <= PREFIX_BYTES_MAX && !has_empty_part && text.bytes().all(is_allowed)) {
@@ -79,6 +84,11 @@ pub(crate) struct InitArgs {
     /// The machine.
     #[command(flatten)]
     pub machine: MachineArgs,
+    /// Name of this site, which joining machines inherit [default: dc1]
+    ///
+    /// Sites that are to be linked need different names. A rebuild keeps the name that its snapshot shows
+    #[arg(long, value_name = "NAME", value_parser = parse_datacenter)]
+    pub datacenter: Option<String>,
     /// Lifetime of the certificates that the cluster issues [default: 90d]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub certificate_lifetime: Option<Duration>,
@@ -290,8 +300,8 @@ pub(crate) enum CaCommand {
     Show,
     /// Replace the CA; machines and profiles follow by themselves
     ///
-    /// --compromised also revokes all join tokens, and names the machines and profiles that did not follow. If your
-    /// profile no longer works, run it as root on a server.
+    /// --compromised also revokes all join tokens, ends the links to other sites, and names the machines and profiles
+    /// that did not follow. If your profile no longer works, run it as root on a server.
     #[command(after_help = "Example: holdfast ca rotate")]
     Rotate {
         /// Stop trusting the old CA as soon as the running machines have followed; the others must join again.

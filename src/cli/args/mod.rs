@@ -23,6 +23,7 @@ mod operator;
 mod run;
 mod server;
 mod session;
+mod site;
 mod tls;
 mod ui;
 mod var;
@@ -48,6 +49,7 @@ pub(crate) use self::run::{ExecArgs, WatchArgs};
 pub(crate) use self::server::ServerCommand;
 use self::server::{READS, server_name};
 pub(crate) use self::session::SessionCommand;
+pub(crate) use self::site::{GrantAdditions, SiteCommand, SiteGrantArgs};
 pub(crate) use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 pub(crate) use self::ui::UiArgs;
 pub(crate) use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
@@ -124,7 +126,7 @@ pub(crate) struct Global {
     /// HOLDFAST_RPC_ADDR, the profile, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
-    /// Region that the request is for [default: that of the server; "global" for new certificates]
+    /// Region or linked site that the request is for [default: that of the server; "global" for new certificates]
     #[arg(long, global = true, value_name = "NAME")]
     pub region: Option<String>,
     /// Connect with TLS and trust the CA certificates in this PEM file [default: HOLDFAST_CA_FILE]
@@ -161,9 +163,9 @@ impl Global {
 /// The commands of `holdfast`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub(crate) enum Command {
-    /// Show the servers, the leader, the nodes, and the services that are down
+    /// Show the servers, the leader, the nodes, the linked sites, and the services that are down
     ///
-    /// The exit status is 1 if the server refuses a part of the status. Services never affect it.
+    /// The exit status is 1 if the server refuses a part of the status. Services and sites never affect it.
     #[command(after_help = "Example: holdfast status --server hf2")]
     Status {
         #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]
@@ -227,6 +229,12 @@ pub(crate) enum Command {
     /// Show the servers and their health
     #[command(subcommand)]
     Server(ServerCommand),
+    /// Link this cluster to other sites, and grant them access
+    ///
+    /// A site's name is its servers' datacenter. The commands var, kv, service and node take that name in --region.
+    /// Changing a link needs a management token, and listing the links operator:read. See holdfast-sites(7).
+    #[command(subcommand)]
+    Site(SiteCommand),
     /// Show and end client sessions, and look up the outcome of a write
     #[command(subcommand)]
     Session(SessionCommand),

@@ -12,9 +12,6 @@ use crate::config::recursion::RecursionOptions;
 use crate::edge::consul::settings::{quoted, switches};
 use crate::edge::enrolment::store::TOKEN;
 
-/// The default of `datacenter`, in holdfast as in Consul.
-pub(super) const DEFAULT_DATACENTER: &str = "dc1";
-
 /// The keys of the files with the tokens of callers that send none: for Consul's API, and for DNS.
 pub(super) const LENT_KEYS: [&str; 2] = ["consul.token_file", "dns.token_file"];
 
@@ -27,9 +24,8 @@ pub(super) enum Lent {
     File(PathBuf),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AgentSettings {
-    pub(super) datacenter: String,
     pub(super) zone: ZoneOptions,
     /// The keys of [`switches`] that are on.
     pub(super) switched_on: Vec<&'static str>,
@@ -53,29 +49,6 @@ pub(super) struct AgentSettings {
     pub(super) token_only_for_https: bool,
 }
 
-impl Default for AgentSettings {
-    fn default() -> AgentSettings {
-        AgentSettings {
-            datacenter: DEFAULT_DATACENTER.to_owned(),
-            zone: ZoneOptions::default(),
-            switched_on: Vec::new(),
-            recursion: RecursionOptions::default(),
-            address: None,
-            meta: BTreeMap::new(),
-            services_dir: None,
-            allows_commands: false,
-            command_user: None,
-            consul: Vec::new(),
-            dns: Vec::new(),
-            local_networks: Vec::new(),
-            https: Vec::new(),
-            tls: ConsulTls::default(),
-            lent: Default::default(),
-            token_only_for_https: false,
-        }
-    }
-}
-
 /// Returns a TOML array of addresses or networks.
 pub(super) fn list(items: &[impl ToString]) -> String {
     format!("{:?}", items.iter().map(ToString::to_string).collect::<Vec<_>>())
@@ -93,7 +66,6 @@ impl AgentSettings {
             tls: config.consul_tls.clone(),
             lent: [&config.consul_token_file, &config.dns_token_file].map(lent),
             token_only_for_https: config.token_only_for_https,
-            datacenter: config.datacenter.clone(),
             zone: ZoneOptions {
                 domain: config.dns_domain.clone(),
                 ttl_seconds: config.dns_ttl.as_secs() as u32,
@@ -116,8 +88,7 @@ impl AgentSettings {
 
     /// Returns the keys that have a value, other than those for the directory, the ports and the tokens, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
-        let keys =
-            [("datacenter", quoted(&self.datacenter)), ("node.allow_commands", self.allows_commands.to_string())];
+        let keys = [("node.allow_commands", self.allows_commands.to_string())];
         let keys = keys.into_iter().chain(self.zone.keys());
         let keys = keys.chain(switches().map(|(_, key)| (key, self.switched_on.contains(&key).to_string())));
         let keys = keys.chain([
@@ -141,11 +112,9 @@ impl AgentSettings {
         missing.map(|(key, value)| format!("{key} = {value}")).collect()
     }
 
-    /// Returns the lines of a table that differ from the defaults. `table` ends with a dot, or is empty for the top.
+    /// Returns the lines of a table that differ from the defaults. `table` ends with a dot.
     pub(super) fn lines_of(&self, table: &str) -> String {
-        let is_in_table = |line: &str| line.split(' ').next().is_some_and(|key| key.contains('.'));
         let missing = self.missing_in(&AgentSettings::default());
-        let lines = missing.iter().filter(|line| !table.is_empty() || !is_in_table(line));
-        lines.filter_map(|line| line.strip_prefix(table)).map(|line| format!("{line}\n")).collect()
+        missing.iter().filter_map(|line| line.strip_prefix(table)).map(|line| format!("{line}\n")).collect()
     }
 }

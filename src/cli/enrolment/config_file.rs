@@ -9,6 +9,8 @@ use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 
 use super::agent_settings::{AgentSettings, Lent, list};
 
+/// The default of `datacenter`, in holdfast as in Consul.
+pub(super) const DEFAULT_DATACENTER: &str = "dc1";
 /// The start of the last line, which has a checksum of the others.
 const CHECKSUM_MARK: &str = "# holdfast replaces this file only while it is unedited: ";
 /// The package's configuration. An upgrade replaces an earlier one that is unedited.
@@ -28,6 +30,11 @@ fn with_checksum(body: &str) -> String {
     format!("{body}{CHECKSUM_MARK}{:08x}\n", crc32c(body.as_bytes()))
 }
 
+/// Returns the line that gives a process this datacenter.
+pub(super) fn datacenter_setting(name: &str) -> String {
+    format!("datacenter = {}", quoted(name))
+}
+
 fn path(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
@@ -36,6 +43,7 @@ fn path(path: &Path) -> String {
 pub(super) struct Common<'a> {
     pub(super) name: &'a str,
     pub(super) region: &'a str,
+    pub(super) datacenter: &'a str,
     /// A server's data directory, or an agent's state directory.
     pub(super) data_dir: &'a Path,
     pub(super) enrolment_dir: &'a Path,
@@ -43,10 +51,14 @@ pub(super) struct Common<'a> {
 
 impl Common<'_> {
     fn head(&self, role: &str) -> String {
+        let datacenter = match self.datacenter {
+            DEFAULT_DATACENTER => String::new(),
+            name => format!("{}\n", datacenter_setting(name)),
+        };
         format!(
             "# The configuration of {role}, written by holdfast. Edit it as you like; all keys are in\n\
              # holdfastd.toml(5), and \"holdfastd -t -c FILE\" checks the result.\n\n\
-             name = {}\nregion = {}\n",
+             name = {}\nregion = {}\n{datacenter}",
             quoted(self.name),
             quoted(self.region)
         )
@@ -110,7 +122,7 @@ impl Common<'_> {
             if further.is_empty() { format!("\"{own}\"") } else { format!("[\"{own}\"{further}]") }
         };
         let (consul, dns) = (listed(consul, &more.consul), listed(dns, &more.dns));
-        let [of_top, of_node, of_dns, of_consul] = ["", "node.", "dns.", "consul."].map(|table| more.lines_of(table));
+        let [of_node, of_dns, of_consul] = ["node.", "dns.", "consul."].map(|table| more.lines_of(table));
         let token = path(&self.enrolment_dir.join(TOKEN));
         let [consul_token, dns_token] = more.lent.each_ref().map(|lent| match lent {
             Lent::Agents => format!("token_file = {token}\n"),
@@ -132,7 +144,7 @@ impl Common<'_> {
         };
         let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
         with_checksum(&format!(
-            "{head}{of_top}role = \"relay\"\n\n\
+            "{head}role = \"relay\"\n\n\
              # These ports have no TLS, so keep them on loopback.\n\
              [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = {consul}\ndns = {dns}\n{https}\n\
              [relay]\nservers = [{servers}]\ntoken_file = {token}\n\n\
@@ -160,7 +172,7 @@ mod tests {
     #[test]
     fn only_the_packaged_and_the_unedited_configuration_may_be_replaced() {
         let dir = Path::new("/a \"b\"\\#");
-        let common = Common { name: "hf1", region: "global", data_dir: dir, enrolment_dir: dir };
+        let common = Common { name: "hf1", region: "global", datacenter: "east", data_dir: dir, enrolment_dir: dir };
         let ports = [4647, 4646, 4650, 4653].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let advertised = ["a:4647".to_owned(), "a:4646".to_owned()];
         let written = [
@@ -170,6 +182,7 @@ mod tests {
         for text in &written {
             let config = Config::parse("", text, &Overrides::default(), "host").unwrap();
             assert_eq!((config.tls.enrolment_dir.as_deref(), config.warnings()), (Some(dir), Vec::new()));
+            assert_eq!(config.datacenter, "east");
             assert!(is_replaceable(text) && !is_replaceable(&text.replace("hf1", "hf2")));
             assert!(!is_replaceable(&format!("{text}# a note\n")));
         }

@@ -21,9 +21,10 @@ use crate::wire::entry::enrolment::EnrolledRole::{Agent, Server};
 use crate::wire::join_token::JoinToken;
 use crate::wire::methods::{self};
 
+use super::config_file::datacenter_setting;
 use super::machine::{Machine, Plan};
 use super::profile::{self, Profile};
-use super::rebuild::{check_cluster_is_gone, keep_revocations, read_backup};
+use super::rebuild::{check_cluster_is_gone, former_datacenter, keep_revocations, read_backup};
 use super::{admin, administrators, lifetime_secs, profile_use, quorum, wait_for};
 
 /// Runs `init`.
@@ -37,7 +38,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     let mut backup = read_backup(args, &context.region)?;
     let enrolled = held.as_ref().filter(|_| !args.machine.reset).map(|held| held.record.region.as_str());
     let region = backup.as_ref().and_then(Backup::region).or(enrolled).unwrap_or(&context.region).to_owned();
-    let plan = machine.plan(&args.machine, &region)?;
+    let mut plan = machine.plan(&args.machine, &region)?;
     let has_cluster = machine.has_cluster();
     if held.is_some() && !args.machine.reset {
         match (has_cluster, &args.restore) {
@@ -47,6 +48,7 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
             (false, Some(_)) => {}
         }
     }
+    plan.datacenter = datacenter(args, backup.as_ref(), &machine, &plan)?;
     held.iter().filter(|_| !args.force).try_for_each(|held| quorum::check_left(&machine, held, &plan))?;
     if let Some(backup) = backup.as_ref().filter(|_| !args.force) {
         // This server answers too while it waits without data.
@@ -77,6 +79,9 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     };
     let founded = machine.as_user(|| found(bootstrap))?;
     administrators::report(&founded.ended_profiles);
+    if let Some(notice) = &founded.links_off {
+        log_line(&output::clean(notice));
+    }
     machine.install(&founded.server, None)?;
     let (credentials, token) = founded.administrator;
     let profile = Profile::new(credentials, token, Some(machine.enrolment_dir.clone()));
@@ -96,6 +101,23 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
         command.as_deref(),
         (&founded.join_tokens, Some(founded.recovery_key.to_text())),
     )
+}
+
+/// Returns the datacenter of a new or rebuilt cluster.
+///
+/// # Errors
+/// An edited configuration has another one.
+fn datacenter(args: &InitArgs, backup: Option<&Backup>, machine: &Machine, plan: &Plan) -> Result<String, Failure> {
+    let present = plan.datacenter.as_str();
+    let former = || backup.map(|backup| former_datacenter(backup, machine.is_configured().then_some(present)));
+    let name = args.datacenter.as_deref().or_else(former).unwrap_or(present);
+    if machine.is_edited() && name != present {
+        let (file, setting) = (shell_path(&machine.config_file), datacenter_setting(name));
+        return Err(Failure::Other(output::clean(&format!(
+            "{file} has been edited, and is never overwritten; write this there: {setting}"
+        ))));
+    }
+    Ok(name.to_owned())
 }
 
 const HAS_CLUSTER: &str = "this server has a cluster's data, which is never overwritten. Restore into a running cluster with \
@@ -118,6 +140,14 @@ fn repeat(
     machine: &Machine,
     plan: &Plan,
 ) -> Result<Exit, Failure> {
+    if let Some(name) = args.datacenter.as_deref().filter(|name| *name != plan.datacenter) {
+        return Err(Failure::Other(format!(
+            "--datacenter: the cluster exists, and is called {:?}; to rename it, write {} into the configuration of \
+             every server, and restart them",
+            plan.datacenter,
+            datacenter_setting(name)
+        )));
+    }
     if args.certificate_lifetime.is_some() {
         log_line("the cluster exists, so its certificates keep their lifetime; see \"holdfast ca rotate\"");
     }
@@ -202,13 +232,18 @@ fn print(
             "name": plan.name, "address": plan.advertised[0], "config": machine.config_file.to_string_lossy(),
             "profile": profile_file.to_string_lossy(), "page": page, "start": command, "server_tokens": servers,
             "agent_token": agents.first(), "recovery_key": recovery_key, "changed": has_changed,
+            "datacenter": plan.datacenter,
         });
         return context.print(out, &value, "");
     }
     writeln!(out, "{head}\n")?;
     let [config, profile, backups] = [&machine.config_file, profile_file, &machine.backup_dir()].map(shell_path);
     let page = format!("{page} or, without a certificate warning: holdfast ui --serve");
-    output::pairs(out, &[("Configuration", config), ("Your profile", profile.clone()), ("Web page", page)])?;
+    let datacenter = output::clean(&plan.datacenter);
+    output::pairs(
+        out,
+        &[("Datacenter", datacenter), ("Configuration", config), ("Your profile", profile.clone()), ("Web page", page)],
+    )?;
     if !profile::is_default(profile_file) {
         writeln!(out, "\nSelect the profile with:\n\n  export {}={profile}", profile::VARIABLE)?;
     }

@@ -33,7 +33,7 @@ use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::service_user;
 
 use super::agent_settings::AgentSettings;
-use super::config_file::{Common, is_replaceable};
+use super::config_file::{Common, DEFAULT_DATACENTER, is_replaceable};
 use super::unit::Unit;
 
 pub(super) use self::consul_ports::ConsulPort;
@@ -65,9 +65,10 @@ pub(super) struct Machine {
     unit: Option<Unit>,
 }
 
-/// The name and the addresses that a machine is to have.
+/// The names and the addresses that a machine is to have.
 pub(super) struct Plan {
     pub(super) name: String,
+    pub(super) datacenter: String,
     /// A server's advertised addresses for RPC and HTTP.
     pub(super) advertised: [String; 2],
     /// The addresses to listen on: RPC and HTTP, and for an agent Consul and DNS.
@@ -200,14 +201,16 @@ impl Machine {
         }
         // A copy of a machine must not publish the address of its original.
         agent.address.take_if(|_| args.reset && old.is_some_and(|old| old.name != name));
+        let datacenter = old.map_or(DEFAULT_DATACENTER, |old| old.datacenter.as_str()).to_owned();
         let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {
             (None, Some(old)) => {
                 let advertised = [&old.advertise_rpc, &old.advertise_http].map(|one| one.clone().unwrap_or_default());
-                Plan { name, advertised, listen: listen_addresses(old).collect(), agent }
+                Plan { name, datacenter, advertised, listen: listen_addresses(old).collect(), agent }
             }
-            (given, _) if self.is_server => server_plan(name, given)?,
+            (given, _) if self.is_server => server_plan(name, datacenter, given)?,
             (given, _) => {
-                Plan { name, advertised: Default::default(), listen: agent_ports(given, &self.server_ports()?), agent }
+                let listen = agent_ports(given, &self.server_ports()?);
+                Plan { name, datacenter, advertised: Default::default(), listen, agent }
             }
         };
         let differs = |old: &Config| self.is_moved(&plan) || old.name != plan.name || old.region != region;
@@ -273,7 +276,13 @@ impl Machine {
     }
 
     fn config_text(&self, plan: &Plan, region: &str, servers: &[String]) -> String {
-        let common = Common { name: &plan.name, region, data_dir: &self.data_dir, enrolment_dir: &self.enrolment_dir };
+        let common = Common {
+            name: &plan.name,
+            region,
+            datacenter: &plan.datacenter,
+            data_dir: &self.data_dir,
+            enrolment_dir: &self.enrolment_dir,
+        };
         match plan.listen[..] {
             [rpc, http, consul, dns] if !self.is_server => {
                 common.agent([rpc, http, consul, dns], servers, &self.services_dir(), &plan.agent)
@@ -467,7 +476,7 @@ fn loopback_of(host: &Host) -> Option<IpAddr> {
     }
 }
 
-fn server_plan(name: String, given: Option<(Host, Option<u16>)>) -> Result<Plan, Failure> {
+fn server_plan(name: String, datacenter: String, given: Option<(Host, Option<u16>)>) -> Result<Plan, Failure> {
     let (host, port) = match given {
         Some(given) => given,
         None => {
@@ -494,7 +503,7 @@ fn server_plan(name: String, given: Option<(Host, Option<u16>)>) -> Result<Plan,
         Host::Name(name) => format!("{name}:{port}"),
     });
     let listen = ports.map(|port| SocketAddr::new(ip, port)).to_vec();
-    Ok(Plan { name, advertised, listen, agent: AgentSettings::default() })
+    Ok(Plan { name, datacenter, advertised, listen, agent: AgentSettings::default() })
 }
 
 /// Returns an agent's addresses for RPC, HTTP, Consul and DNS. Without a given port, each is the first of the usual one

@@ -11,7 +11,7 @@ pub(super) mod leave;
 mod machine;
 pub(super) mod machine_profile;
 mod own_server;
-mod policies;
+pub(super) mod policies;
 pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;
@@ -44,7 +44,7 @@ pub(super) fn wait_for<T>(ask: impl FnMut() -> Option<T>) -> Option<T> {
 }
 
 /// Asks until there is a result, or until `limit` has passed.
-fn wait_within<T>(limit: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
+pub(super) fn wait_within<T>(limit: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
     let began = Instant::now();
     loop {
         match ask() {

@@ -5,6 +5,7 @@
 
 use crate::cli::args::PrefixArgs;
 use crate::cli::{Context, Failure};
+use crate::edge::consul::settings::quoted;
 use crate::state::acl::rules::{Rules, with_key_rules, with_key_rules_without_history};
 use crate::wire::body::acl::{AclPolicy, AclPolicySetRequest, AclPolicyUpsertRequest};
 use crate::wire::join_token::digest_of;
@@ -13,9 +14,9 @@ use crate::wire::methods::{self};
 use super::admin;
 
 /// The capabilities of `--read`, which include listing and seeing locks.
-const READ: &str = r#""read""#;
+pub(in crate::cli) const READ: &str = r#""read""#;
 /// The capabilities of `--write`: locks need `read` and `write`, and an undo also `history` and `destroy`.
-const WRITE: &str = r#""read", "write", "destroy", "history""#;
+pub(in crate::cli) const WRITE: &str = r#""read", "write", "destroy", "history""#;
 /// Maximum number of a prefix's characters in a policy's name.
 const LABEL_MAX: usize = 64;
 /// Number of hexadecimal digits that tell the policies of similar prefixes apart.
@@ -74,13 +75,24 @@ pub(super) fn lookups(namespace: Option<&str>) -> AclPolicy {
     }
 }
 
-/// Returns the policy for one tree, which a prefix selects as in `var purge --recursive`, or for all if that is `*`.
+/// Returns the patterns for one tree, which a prefix selects as in `var purge --recursive`, or for all if that is `*`.
+pub(in crate::cli) fn patterns_of(prefix: &str) -> Vec<String> {
+    match prefix {
+        "*" => vec![prefix.to_owned()],
+        _ if prefix.ends_with('/') => vec![format!("{prefix}*")],
+        _ => vec![prefix.to_owned(), format!("{prefix}/*")],
+    }
+}
+
+/// Returns the line of a `variables` or `keys` block that gives these capabilities on a pattern.
+pub(in crate::cli) fn path_rule(pattern: &str, capabilities: &str) -> String {
+    format!("    path {} {{ capabilities = [{capabilities}] }}\n", quoted(pattern))
+}
+
+/// Returns the policy for the tree of a prefix.
 fn of_prefix((option, capabilities): (&str, &str), namespace: &str, prefix: &str) -> AclPolicy {
-    let root = prefix.trim_end_matches(['/', '*']).to_owned();
-    let below = if root.is_empty() { "*".to_owned() } else { format!("{root}/*") };
-    let patterns = (root == prefix).then_some(&root).into_iter().chain([&below]);
-    let paths: Vec<String> =
-        patterns.map(|pattern| format!("    path \"{pattern}\" {{ capabilities = [{capabilities}] }}\n")).collect();
+    let root = prefix.trim_end_matches(['/', '*']);
+    let paths: Vec<String> = patterns_of(prefix).iter().map(|pattern| path_rule(pattern, capabilities)).collect();
     let rules = format!("namespace \"{namespace}\" {{\n  variables {{\n{}  }}\n}}\n", paths.concat());
     let label: String = root.chars().take(LABEL_MAX).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     let label = if label.is_empty() { "all" } else { &label };

@@ -207,6 +207,6 @@ pub(super) fn forget_server(context: &mut Context, address: &str) {
 
 /// Returns the TLS settings with which the holder of an enrolment calls its servers.
 pub(super) fn tls_settings(held: &Credentials) -> Result<TlsSettings, Failure> {
-    let name = format!("server.{}.nomad", held.record.region);
+    let name = crate::cli::region::server_name(&held.record.region);
     TlsSettings::from_pem([&held.authorities, &held.chain, &held.key], &name).map_err(|error| Failure::Other(error.0))
 }

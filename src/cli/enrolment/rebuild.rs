@@ -19,6 +19,7 @@ use crate::wire::certificate::new_key;
 use crate::wire::enrolment::RenewRequest;
 use crate::wire::entry::enrolment::EnrolledRole::Server;
 
+use super::config_file::DEFAULT_DATACENTER;
 use super::machine::Machine;
 use super::revoke::SERVER_KNEW;
 
@@ -44,6 +45,21 @@ pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup
         return Err(Failure::Usage(format!("--revoke: the snapshot has no enrolment with the name or ID {name:?}")));
     }
     Ok(Some(backup))
+}
+
+/// Returns the lost cluster's datacenter as far as it is known: that of its servers, or else `configured`, which this
+/// machine has had, or else that of its nodes.
+pub(super) fn former_datacenter<'a>(backup: &'a Backup, configured: Option<&'a str>) -> &'a str {
+    backup.datacenter().unwrap_or_else(|| {
+        let guess = configured.or(backup.datacenter_of_nodes()).unwrap_or(DEFAULT_DATACENTER);
+        if backup.state.site_links().next().is_some() {
+            log_line(&format!(
+                "warning: the snapshot does not show its servers' datacenter, so this site is called {guess:?}; if the \
+                 linked sites know it by another name, rebuild with --reset and --datacenter"
+            ));
+        }
+        guess
+    })
 }
 
 /// Checks that nothing answers at the addresses that the backup and this machine's enrolment have, apart from `own`.

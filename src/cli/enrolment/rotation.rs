@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::cli::args::{CaCommand, Global};
-use crate::cli::{Context, Exit, Failure, output, region};
+use crate::cli::{Context, Exit, Failure, output, region, site};
 use crate::console::log_line;
 use crate::edge::sys::clock;
+use crate::wire::body::site::SiteStub;
 use crate::wire::enrolment::{AuthorityRequest, EnrolmentStub};
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::methods::{self};
@@ -133,7 +134,10 @@ fn retire(
     }
     let behind = await_followers(context, force)?;
     let late_machines = await_machine_profiles(context);
+    // Older servers have no sites.
+    let links = site::read_fresh(context).map(|reply| reply.links).unwrap_or_default();
     let index = write(context, methods::CaRetire, request)?;
+    report_ended(&links);
     // A server trusts the old CA until it has renewed again.
     caller.follow(context)?;
     let late = || Failure::Other("the old CA is retired, but a running server still trusts it; see its log".to_owned());
@@ -156,6 +160,19 @@ fn retire(
         log_line("see \"A lost key ring\" in holdfast-troubleshooting(7) for the remaining steps");
     }
     Ok(index)
+}
+
+/// Says that the links to other sites have ended, since the servers discard the site's key with the old CA.
+fn report_ended(links: &[SiteStub]) {
+    let names: Vec<&str> = links.iter().filter(|row| site::is_link(row)).map(|row| row.name.as_str()).collect();
+    if !names.is_empty() {
+        log_line(&format!(
+            "the links to these sites have ended: {}. Each needs a new invitation: run \"holdfast site invite\" at one \
+             end and \"holdfast site link\" at the other. The site then has the default grant, so repeat \"holdfast \
+             site grant\"",
+            output::clean(&names.join(", "))
+        ));
+    }
 }
 
 /// Returns the failure of a command that leaves the old CA trusted.

@@ -203,7 +203,8 @@ fn print_details(out: &mut dyn Write, entry: &KvEntry, format: Format) -> std::i
     output::pairs(out, &pairs)
 }
 
-/// Calls `each` with every page of the values under a prefix, all as of one index.
+/// Calls `each` with every page of the values under a prefix, all as of one index. Another site sends only
+/// single pages, and then a warning says if they are not.
 pub(super) fn values_at_one_index(
     context: &Context,
     prefix: &str,
@@ -218,7 +219,18 @@ pub(super) fn values_at_one_index(
         }
         each(&page)
     })?;
-    is_streamed.then_some(()).ok_or_else(|| Failure::Other("this server cannot export keys".to_owned()))
+    if is_streamed {
+        return Ok(());
+    }
+    let (mut first_index, mut has_changed) = (None, false);
+    pages(context, KvListRequest::default(), prefix, |page| {
+        has_changed |= *first_index.get_or_insert(page.meta.index) != page.meta.index;
+        each(page)
+    })?;
+    if has_changed {
+        warn("keys were written meanwhile, so the output may have only a part of a transaction");
+    }
+    Ok(())
 }
 
 /// Calls `each` with every page of a list.

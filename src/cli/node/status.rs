@@ -15,6 +15,7 @@ use crate::wire::body::node::{NodeEvent, go_time_unix_nanos, go_zero_time};
 use crate::wire::body::node_agent::ShownHealth;
 use crate::wire::body::node_call::{NodeListItem, NodeSpecificRequest};
 use crate::wire::body::service::ServiceInstance;
+use crate::wire::class::ErrorKind;
 use crate::wire::class::client::display_text;
 use crate::wire::entry::catalog::AGENTLESS;
 use crate::wire::methods::{self, RpcMethod};
@@ -82,7 +83,7 @@ fn has_agent(node: &Node) -> bool {
 }
 
 fn is_supported<T>(result: &Result<T, Error>) -> bool {
-    !result.as_ref().is_err_and(service::is_unsupported)
+    !result.as_ref().is_err_and(|error| service::is_unsupported(error) || error.kind() == ErrorKind::StaysInSite)
 }
 
 fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), Failure> {

@@ -17,6 +17,7 @@ use crate::cli::var::{once, path};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
 use crate::client::{self, LockOptions, boot_now as now};
+use crate::wire::class::ErrorKind;
 
 /// Safety margin between killing the command and the time at which the lock can pass on. Short TTLs use a tenth of the
 /// TTL.
@@ -114,13 +115,13 @@ fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<O
     })
 }
 
-/// Returns whether to retry an acquisition: the server was unreachable or had no leader. Unlike the library, the
-/// command gives up on a malformed reply.
+/// Returns whether to retry an acquisition: the server or the site was unreachable, or had no leader. Unlike the
+/// library, the command gives up on a malformed reply.
 fn is_temporary(failure: &Failure) -> bool {
     match failure {
         Failure::Call(client::Error::OutcomeUnknown { cause, .. }) => !matches!(**cause, client::Error::Malformed(_)),
         Failure::Call(client::Error::Malformed(_)) => false,
-        Failure::Call(error) => error.class().may_try_again(true),
+        Failure::Call(error) => error.class().may_try_again(true) || error.kind() == ErrorKind::SiteUnreachable,
         _ => false,
     }
 }

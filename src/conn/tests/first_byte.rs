@@ -3,6 +3,7 @@
 use super::*;
 use crate::conn::Protocol;
 use crate::wire::first_byte::FirstByte;
+use crate::wire::first_byte::{INTRODUCTION, SITE};
 
 // R1.17, R1.29: each byte of a plain connection without TLS.
 #[test]
@@ -16,6 +17,8 @@ fn first_byte_selects_the_protocol_or_is_refused() {
                 assert_eq!(rig.conn.protocol(), Protocol::Rpc(known));
                 continue;
             }
+            None if byte == INTRODUCTION => assert_eq!(rig.causes(), [Cause::Introduction]),
+            None if byte == SITE => assert_eq!(rig.events[0], Event::Site(None)),
             None => {
                 assert_eq!(rig.causes(), [Cause::UnknownByte]);
                 assert_eq!(rig.fields(), [format!("byte={byte:#04x}")]);
@@ -115,7 +118,7 @@ fn a_raft_connection_that_is_not_admitted_ends() {
 
 #[test]
 fn an_idle_connection_is_small_and_holds_no_buffer() {
-    assert!(size_of::<Conn>() <= 256, "{}", size_of::<Conn>());
+    assert!(size_of::<Conn>() <= 272, "{}", size_of::<Conn>());
     let mut rig = Rig::after(&[0x01]);
     rig.bytes(&call(1, "Status.Ping", &[0x80]));
     rig.conn.reply(rig.now, id(0), 1, "Status.Ping", crate::conn::Answer::Body(&[0x80]));

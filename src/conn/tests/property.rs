@@ -78,7 +78,12 @@ impl Owner {
                 self.dead.insert(stream);
             }
             Event::Protocol(_) | Event::Proxied(_) => self.conn.admit(now),
-            Event::Secured(_) | Event::Introduced(_) | Event::Report(_) | Event::GoesAway | Event::Settled => {}
+            Event::Secured(_)
+            | Event::Introduced(_)
+            | Event::Site(_)
+            | Event::Report(_)
+            | Event::GoesAway
+            | Event::Settled => {}
             Event::Call(call) => {
                 assert_eq!(self.known.insert(call.stream, Known::InCall), None);
                 self.calls += 1;

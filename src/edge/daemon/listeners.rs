@@ -33,8 +33,10 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
             listeners.push((listener, socket.into()));
         }
     }
-    if let Some(address) = config.listen_join.filter(|_| addresses_of(&listeners, Listener::Rpc).len() == 1) {
-        let socket = listener::listen(address).map_err(|error| format!("listen.join = \"{address}\": {error}"))?;
+    let has_further = addresses_of(&listeners, Listener::Rpc).len() > 1;
+    for (key, address) in [("listen.join", config.listen_join), ("listen.join_wan", config.listen_join_wan)] {
+        let Some(address) = address.filter(|_| !has_further) else { continue };
+        let socket = listener::listen(address).map_err(|error| format!("{key} = \"{address}\": {error}"))?;
         listeners.push((Listener::Rpc, socket.into()));
     }
     for (listener, key, configured) in [
@@ -110,7 +112,10 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             }
             (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
             (Listener::Dns, _) => ("listen.dns", config.listen_dns.iter().copied().any(is_at)),
-            _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),
+            _ => (
+                "listen.rpc",
+                [Some(config.listen_rpc), config.listen_join, config.listen_join_wan].into_iter().flatten().any(is_at),
+            ),
         };
         if !is_current {
             log::warn!("{key} differs from the socket that was handed over, which stays until a restart");

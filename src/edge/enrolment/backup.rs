@@ -100,6 +100,18 @@ impl Backup {
         self.state.origin().map(|origin| origin.region.as_str())
     }
 
+    /// Returns the datacenter of the snapshot's servers. A server that has always run alone may not be listed.
+    pub(crate) fn datacenter(&self) -> Option<&str> {
+        let latest = self.state.servers().max_by_key(|server| server.modify_index)?;
+        Some(latest.datacenter.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the datacenter of the snapshot's nodes, if they all have the same.
+    pub(crate) fn datacenter_of_nodes(&self) -> Option<&str> {
+        let mut names = self.state.nodes_from("").map(|node| &*node.datacenter);
+        names.next().filter(|first| names.all(|name| name == *first))
+    }
+
     /// Revokes the enrolments that have this name or ID. Returns whether there is one.
     pub(crate) fn revoke(&mut self, name: &str) -> bool {
         let named: Vec<&Enrolment> = self.state.enrolments().filter(|row| row.name == name || row.id == name).collect();

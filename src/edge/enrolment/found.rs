@@ -67,6 +67,8 @@ pub(crate) struct Founded {
     pub(crate) recovery_key: RecoveryKey,
     /// Names of the backup's profiles that have ended with a revoked or replaced server.
     pub(crate) ended_profiles: Vec<String>,
+    /// The notice that the backup's links to other sites are off, if it has any.
+    pub(crate) links_off: Option<String>,
 }
 
 /// A state to which commands are applied directly.
@@ -188,7 +190,14 @@ pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
     persisted.map_err(|error| unusable("writing the log in", data_dir, &std::io::Error::other(error.to_string())))?;
     let meta = SnapshotMeta { index, term: TERM, voters: vec![replica_id(&server_id)], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &new.state)?;
-    Ok(Founded { server, administrator, join_tokens, recovery_key, ended_profiles })
+    Ok(Founded {
+        server,
+        administrator,
+        join_tokens,
+        recovery_key,
+        ended_profiles,
+        links_off: new.state.links_off_notice(),
+    })
 }
 
 /// Enrols the profile of the server whose enrolment has the ID `server`.

@@ -121,6 +121,10 @@ pub(in crate::server) fn propose_prerequisites(
     for revocation in profile_revocations(write, state) {
         writes.propose_own(revocation, OwnProposal::Other);
     }
+    // Whoever has the CA's key may have the site's too.
+    if matches!(write, Command::AuthoritiesRetire) && state.site_identity().is_some() {
+        writes.propose_own(Command::SitesEnd, OwnProposal::Other);
+    }
     if state.needs_fence_exemption(write) {
         writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);
     }

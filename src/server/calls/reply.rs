@@ -76,6 +76,8 @@ pub(in crate::server) fn deliver(
     match call.origin {
         Origin::Rpc { conn, stream, seq } => {
             cx.conns.set_busy(conn, stream, None);
+            let understands_error_class =
+                understands_error_class || (matches!(result, ReplyResult::Error(_)) && cx.conns.is_of_site(conn));
             cx.conns.with(cx.now, conn, |now, c| {
                 if let Some(shared) = shared {
                     return c.reply_shared(now, stream, seq, name, shared.clone());

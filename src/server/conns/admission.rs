@@ -134,6 +134,9 @@ impl Connections {
             (false, true) => Conn::accept_http(now, limits, security),
             (false, false) => Conn::accept_rpc(now, limits, security),
         };
+        if let Some(tls) = self.site_tls.as_ref().filter(|_| !is_http) {
+            conn.admit_sites(Arc::clone(tls));
+        }
         if !proxied {
             Connections::count_accepted(outputs, listener);
         }

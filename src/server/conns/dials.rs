@@ -10,6 +10,7 @@ use crate::base::network::names_no_other_host;
 use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::forward::servers::Servers;
+use crate::forward::servers::site_server;
 use crate::wire::proxy;
 
 use super::{ConnOrigin, Connections};
@@ -19,7 +20,7 @@ use crate::server::outputs::Outputs;
 /// A dial is given up after this (R1.76).
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Shorter timeout for Raft links, because the kernel's own retries become ever rarer during a network partition.
+/// Shorter timeout for Raft links and other sites, because the kernel's own retries become ever rarer during a network partition.
 const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Dials under way.
@@ -42,10 +43,12 @@ impl Dials {
         let (ConnOrigin::Raft(address) | ConnOrigin::Pool(address) | ConnOrigin::Node(_, address)) = &via else {
             return;
         };
-        let is_link = matches!(via, ConnOrigin::Raft(_));
+        let of_site = site_server(address).map(|(_, address)| address);
+        let is_link = matches!(via, ConnOrigin::Raft(_)) || of_site.is_some();
         self.last += 1;
         let own = self.own_server.as_ref().filter(|(advertised, _)| **advertised == **address);
-        let (ticket, address) = (self.last, own.map_or_else(|| address.to_string(), |(_, bound)| bound.to_string()));
+        let (ticket, address) =
+            (self.last, own.map_or_else(|| of_site.unwrap_or(address).to_owned(), |(_, bound)| bound.to_string()));
         log_dial(outputs, &via, "dialling");
         self.by_ticket.insert(ticket, via);
         let timeout = if is_link { LINK_DIAL_TIMEOUT } else { DIAL_TIMEOUT };
@@ -97,6 +100,11 @@ pub(in crate::server) fn open(
     peer: SocketAddr,
 ) -> Option<Conn> {
     let limits = conns.limits();
+    if let ConnOrigin::Pool(address) = via
+        && let Some((key, _)) = site_server(address)
+    {
+        return Some(Conn::dial_site(now, limits, conns.site_tls.as_ref()?, key));
+    }
     let region = match via {
         ConnOrigin::Raft(_) | ConnOrigin::Accepted(_) => None,
         ConnOrigin::Pool(address) | ConnOrigin::Node(_, address) => servers.region_of(address),

@@ -31,6 +31,7 @@ use crate::conn::report::{Cause, Report};
 use crate::conn::table::Table;
 use crate::conn::tls::introduction::Introduction;
 use crate::conn::{Conn, Limits, Protocol};
+use crate::forward::servers::site_server;
 use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
@@ -147,6 +148,8 @@ pub(super) struct Connections {
     /// Whether the server is shutting down, so that new connections are drained at once.
     pub(super) is_draining: bool,
     pub(super) capacity: Capacity,
+    /// The TLS settings for other sites, once this one has a key.
+    pub(super) site_tls: Option<Arc<crate::conn::site::SiteTls>>,
     limits: Arc<Limits>,
     /// Maximum size of another server's answer. Receiving one while another is sent takes nearly five times that.
     answer_bytes_max: usize,
@@ -167,6 +170,7 @@ impl Connections {
             table: Table::default(),
             nodes: NodeConns::default(),
             is_draining: false,
+            site_tls: None,
             capacity: Capacity::new(settings.memory_bytes),
             limits: Arc::new(settings.conn.clone()),
             answer_bytes_max: memory::answer_bytes_max(settings.memory_bytes, 0),
@@ -194,7 +198,7 @@ impl Connections {
 
     /// Adds a connection that this server dialled.
     pub(super) fn adopt(&mut self, id: ConnId, via: ConnOrigin, peer: SocketAddr, mut conn: Conn) {
-        conn.is_peer = matches!(via, ConnOrigin::Raft(_) | ConnOrigin::Pool(_));
+        conn.is_peer = matches!(&via, ConnOrigin::Raft(to) | ConnOrigin::Pool(to) if site_server(to).is_none());
         self.table.insert(id, conn.budgeted(self.answer_bytes_max), ConnInfo::new(via, peer, None));
     }
 
@@ -345,6 +349,19 @@ impl Connections {
         if let Some(info) = self.info_mut(id) {
             info.owner_uid = Some(uid);
         }
+    }
+
+    /// Marks the caller on another site's connection as verified by TLS. The name proves no role.
+    pub(super) fn name_as_site(&mut self, id: ConnId) {
+        if let Some(info) = self.info_mut(id) {
+            let tls_names = Some(Arc::from(["another site".to_owned()]));
+            info.caller = Arc::new(Caller { tls_names, ..(*info.caller).clone() });
+        }
+    }
+
+    /// Whether a connection is another site's.
+    pub(super) fn is_of_site(&self, id: ConnId) -> bool {
+        self.table.conn(id).is_some_and(Conn::is_from_site)
     }
 
     pub(super) fn prove_node(&mut self, id: ConnId, node: ProvenNode) {

@@ -55,7 +55,10 @@ use crate::wire::raft::disk::Shortage;
 
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
-    pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
+    pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, mut call: RpcCall) {
+        if !self.forwarding.admit_site_call(context!(self, now), conn, &mut call) {
+            return;
+        }
         if let Some(enrolled) = &mut self.enrolled
             && !enrolled.guard_enrolment(context!(self, now), conn, &call)
         {
@@ -208,6 +211,9 @@ impl Server {
         if let Some(next) = self.intercept_unparsed(now, id) {
             return next;
         }
+        if let Some(next) = self.forwarding.resolve_site_name(context!(self, now), id) {
+            return next;
+        }
         if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
             return Next::refuse(ErrorKind::NoPathToRegion, text);
         }
@@ -315,6 +321,7 @@ impl Server {
                 Next::Wait
             }
             Outcome::MakeKey { replaces_recovery_key, finish } => self.make_key(now, id, replaces_recovery_key, finish),
+            Outcome::FailOver(plan) => self.forwarding.fail_over(context!(self, now), id, *plan),
             Outcome::FetchKeys(wait) => self.key_fetches.await_keys(context!(self, now), id, wait),
             Outcome::Cluster { change, reply } => self.peers.change_cluster(context!(self, now), id, change, *reply),
         }

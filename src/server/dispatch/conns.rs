@@ -45,7 +45,11 @@ impl Server {
             return self.outputs.output(Output::Close { conn: id, linger: false, abort: false });
         };
         let Some(conn) = dials::open(now, &self.settings, &mut self.conns, &self.forwarding.servers, &via, peer) else {
-            return;
+            // This site has lost its key meanwhile.
+            if let ConnOrigin::Pool(address) = &via {
+                self.forwarding.outbound.on_dial_failed(now, address, "this site has no key");
+            }
+            return self.outputs.output(Output::Close { conn: id, linger: false, abort: false });
         };
         if let ConnOrigin::Raft(address) = &via {
             self.peers.machine.links.on_dialled(now, address, id);
@@ -162,6 +166,8 @@ impl Server {
                 None => self.on_call(now, id, call),
                 Some(node_id) => self.on_call_for_node(now, id, node_id, call),
             },
+            Event::Site(peer) => self.forwarding.on_site_conn(context!(self, now), id, peer),
+            Event::Streaming { .. } if self.conns.is_of_site(id) => _ = self.conns.with(now, id, |now, c| c.close(now)),
             Event::Streaming { stream, method } => {
                 let method = match &mut self.relay {
                     Some(relay) => relay.node_methods.streaming(&method, self.conns.represented_node(id).is_some()),
@@ -231,6 +237,7 @@ impl Server {
     pub(super) fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, info)) = self.conns.remove(id) else { return };
         self.budget.forget_buffers(id);
+        self.forwarding.on_site_conn_closed(id);
         for (stream, busy) in info.busy.iter() {
             self.abandon_stream_use(now, id, stream, busy);
         }

@@ -28,6 +28,7 @@ mod relay;
 mod restore;
 pub(super) mod settle;
 mod shutdown;
+mod sites;
 mod space;
 mod streams;
 mod tasks;

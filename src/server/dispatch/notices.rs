@@ -107,6 +107,7 @@ impl Server {
 
     pub(super) fn on_noticed(&mut self, now: Instant) {
         self.check_key_files(now);
+        self.follow_links(now);
         self.drive_tasks(now, TaskInput::Applied);
         self.old_policies.check(&self.current_state.load(), &mut self.outputs);
     }

@@ -41,6 +41,7 @@ impl Server {
         }
         self.forwarding.forward_due_batches(context!(self, now));
         self.forwarding.stamps.on_due(now);
+        self.on_sites_due(now);
     }
 
     /// Continues one query that moves or has waited for an equal one. The next query of a group is forwarded only if this
@@ -134,6 +135,10 @@ impl Server {
             (Purpose::Top(id), how) => {
                 let next = self.top_calls.on_answer(context!(self, now), id, to, how);
                 self.calls.resume(id, next);
+            }
+            (Purpose::Site(call), how) => {
+                self.forwarding.on_site_result(context!(self, now), (call, to), how);
+                self.publish_site_news();
             }
             (Purpose::Join(id), how) => self.on_join_answer(now, id, to, how),
             (Purpose::Lookup, how) => {

@@ -178,6 +178,7 @@ impl Server {
     pub(super) fn on_keys_loaded(&mut self, now: Instant) {
         self.check_key_files(now);
         self.update_expiry_waiver();
+        self.follow_links(now);
         self.drive_tasks(now, tasks::Input::KeysLoaded);
     }
 

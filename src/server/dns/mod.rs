@@ -103,8 +103,9 @@ pub(super) struct Dns {
 fn zone(settings: &Settings) -> Zone<'_> {
     Zone {
         domain: &settings.dns_domain,
-        datacenter: &settings.datacenter,
+        datacenter: &settings.sites.shown,
         region: &settings.region,
+        sites: Some(&settings.sites),
         address: settings.dns_address,
         // The key's bound of one day fits.
         ttl_seconds: settings.dns_ttl.as_secs() as u32,
@@ -117,13 +118,17 @@ fn zone(settings: &Settings) -> Zone<'_> {
 
 /// Returns the read of a service, a node, or the owner of an address.
 fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
+    let (region, datacenter, lookup) = match lookup {
+        Lookup::Abroad(site, lookup) => (site.clone(), site, *lookup),
+        lookup => (settings.region.clone(), settings.sites.shown.clone(), lookup),
+    };
     let (view, name, has_meta) = match lookup {
+        Lookup::Query(name) | Lookup::Abroad(name, _) => (view::QUERY_ENDPOINTS.to_owned(), name, false),
         Lookup::Service(name) => (view::ENDPOINTS.to_owned(), name, false),
         Lookup::Node(name, has_meta) => (view::NODE_ENDPOINTS.to_owned(), name, has_meta),
         Lookup::Owner(address) => (view::OWNER.to_owned(), address.to_string(), false),
     };
-    let query = QueryOptions { allow_stale: view == view::OWNER, ..options(settings, token) };
-    let datacenter = settings.datacenter.clone();
+    let query = QueryOptions { region, allow_stale: view == view::OWNER, ..options(settings, token) };
     let domain = Some(&settings.dns_domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
     let passing = settings.dns_only_passing;
     let body = CatalogRequest { view, name, passing, datacenter, domain, has_meta, query, ..CatalogRequest::default() }
@@ -264,7 +269,9 @@ impl Dns {
         {
             return None;
         }
-        if self.waiting >= WAITING_MAX || (running.is_none() && self.reads.len() >= WAITING_MAX) {
+        // Questions that may wait for another site leave room for the others.
+        let most = if lookup.may_cross() { WAITING_MAX / 2 } else { WAITING_MAX };
+        if self.waiting >= most || (running.is_none() && self.reads.len() >= most) {
             self.unconfirmed_at = Some(cx.now);
             self.charge(cx, asked.0, Usage::REFUSAL);
             self.send(cx, asked.0, asked.1.failure(), "failed");
@@ -276,8 +283,8 @@ impl Dns {
             return None;
         }
         let query = query(cx.settings, &cx.settings.dns_token, lookup.clone());
-        let fields =
-            RouteFields { region: cx.settings.region.clone(), allow_stale: is_of_owner, ..RouteFields::default() };
+        let region = if let Lookup::Abroad(site, _) = &lookup { site } else { &cx.settings.region }.clone();
+        let fields = RouteFields { region, allow_stale: is_of_owner, ..RouteFields::default() };
         let id = cx.calls.begin(cx.now, Origin::Dns, query, fields, None);
         // Most addresses are foreign, and their questions must not wait long for the recursors.
         let ends_at = cx.now + if is_of_owner { OLD_AFTER } else { READ_LIMIT };
@@ -327,7 +334,7 @@ impl Dns {
             if service.is_some() {
                 self.denied_at = Some(cx.now);
             }
-        } else if !read.waiting.is_empty() {
+        } else if !read.waiting.is_empty() && !read.lookup.may_cross() {
             self.unconfirmed_at = Some(cx.now);
         }
         for (client, question) in read.waiting {
@@ -393,8 +400,11 @@ impl Dns {
             if instances.is_empty() {
                 return false;
             }
-            self.unconfirmed_at = Some(cx.now);
+            self.unconfirmed_at = question.site.is_none().then_some(cx.now).or(self.unconfirmed_at);
         }
+        let own = zone(cx.settings);
+        let site = Some(from.site).filter(|site| !site.is_empty()).or(question.site.as_deref());
+        let (datacenter, ttl_seconds) = (site.unwrap_or(own.datacenter), from.ttl_seconds.unwrap_or(own.ttl_seconds));
         // A resolver that gets NXDOMAIN for a name asks for none below it (RFC 8020).
         let has_child = |tag: &[u8]| from.has_tag(|other| is_below(other, tag));
         let answer = if instances.is_empty() && (from.is_parent || question.tag.as_deref().is_some_and(has_child)) {
@@ -404,7 +414,7 @@ impl Dns {
         {
             Answer::Response(response)
         } else {
-            question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng)
+            question.answer(Zone { datacenter, ttl_seconds, ..own }, instances, &from.hosts.followed, cx.rng)
         };
         self.complete(cx, *client, question, answer, if from.known_leader { "current" } else { "old" });
         true

@@ -12,8 +12,10 @@ use crate::server::tables::calls::{ActiveCall, Destination};
 use crate::server::waiting::holding::timeout_of;
 use crate::state::State;
 use crate::wire::body::catalog::VERSION;
+use crate::wire::body::query::CALLER;
 use crate::wire::patch::Patch;
 use crate::wire::patch::with_field_of;
+use crate::wire::patch::{patched, replace_fields};
 
 use super::callers::{Note, node_of, token_for};
 use super::{Forwarding, node_proof};
@@ -61,6 +63,11 @@ pub(super) fn body_for(
     }
     if active.fields.region.is_empty() {
         patch.region = Some(&settings.region);
+    }
+    if let Some(abroad) = &active.abroad {
+        // Another site learns neither the caller's token nor who the caller is.
+        let body = patched(&active.query.body, &Patch { auth_token: Some(&abroad.rules), ..patch })?;
+        return replace_fields(&body, &[CALLER], &[]);
     }
     let body = note.attach(&active.query.body, &patch)?;
     let conditional = active.last_reply.as_ref().and_then(|last| with_field_of(&body, VERSION, last));

@@ -72,7 +72,10 @@ impl Forwarding {
             return Next::Wait;
         };
         let mut rest = self.servers.drawn(&region, cx.rng);
-        let Some(first) = rest.pop() else { return no_path_to_region(cx, id) };
+        let Some(first) = rest.pop() else {
+            let is_site = cx.settings.sites.is_linked(&region);
+            return if is_site { self.forward_to_site(cx, id) } else { no_path_to_region(cx, id) };
+        };
         cx.outputs.metrics.count_labelled(Id::RpcCrossRegion, &region);
         self.forward_to(cx, id, first, Destination::Region { rest, causes: Vec::new() })
     }
@@ -83,9 +86,17 @@ impl Forwarding {
         cx: &mut ServerContext<'_>,
         id: CallId,
         to: Arc<str>,
-        toward: Destination,
+        mut toward: Destination,
     ) -> Next {
         let now = cx.now;
+        if let Destination::Region { rest, .. } = &mut toward
+            && self.is_lost_site_server(&to)
+        {
+            let Some(next) = rest.pop() else {
+                return Next::fail_in(Class::NotSent, retry::no_connection("i/o timeout"));
+            };
+            return self.forward_to(cx, id, next, toward);
+        }
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let is_own = active.is_for_own_region(cx.settings);
         let is_of_us = matches!(toward, Destination::Leader) || (is_own && matches!(toward, Destination::Any { .. }));
@@ -255,6 +266,16 @@ impl Forwarding {
         match ticket.map(|ticket| !matches!(self.outbound.stage(ticket), Some(Stage::Waiting(_)))) {
             Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
             Some(false) => self.on_forward_unsent(cx, id, "i/o timeout"),
+            None => Next::Wait,
+        }
+    }
+
+    /// Gives up on the server that has a forwarded call.
+    pub(super) fn abandon_forward(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        let ticket = cx.calls.active(id).and_then(ActiveCall::forwarded_mut).map(|elsewhere| elsewhere.ticket);
+        match ticket.and_then(|ticket| self.outbound.stage(ticket)) {
+            Some(Stage::Sent(_)) => self.on_forward_failed(cx, id, ForwardFailure::Lost, ErrorKind::Other),
+            Some(Stage::Waiting(_)) => self.on_forward_unsent(cx, id, "i/o timeout"),
             None => Next::Wait,
         }
     }

@@ -20,6 +20,7 @@ mod query_moves;
 mod read_batches;
 mod routing;
 mod shared_queries;
+mod sites;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket, WaitLimits};
+use crate::forward::servers::site_server;
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::methods::{self, RpcMethod};
 use crate::wire::msgpack::Msg;
@@ -75,6 +77,7 @@ const REFRESH_AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct Forwarding {
     pub(super) outbound: Outbound<Purpose>,
     pub(super) servers: Servers,
+    pub(super) sites: sites::Sites,
     pub(super) searches: NodeSearches,
     streams: PendingStreams,
     queries: QueryMoves,
@@ -139,6 +142,8 @@ pub(super) enum Purpose {
     NodeSessionCheck(Arc<str>, ConnId),
     /// A call that finds out whether a server answers.
     Liveness,
+    /// A call that watches or makes a link to another site.
+    Site(sites::SiteCall),
     /// A call of this relay's node agent.
     Agent,
 }
@@ -151,6 +156,7 @@ impl Forwarding {
         Forwarding {
             outbound: Outbound::new(settings.pool_idle_timeout, wait_limits),
             servers,
+            sites: sites::Sites::new(settings),
             searches: NodeSearches::default(),
             streams: PendingStreams::default(),
             queries: QueryMoves::default(),
@@ -172,7 +178,7 @@ impl Forwarding {
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
         let waits = [self.queries.next(), self.shared.next(), self.batches.next(), self.write_batches.next()];
-        let checks = [self.confirmation.next(), self.check_at, self.servers.reachability.next()];
+        let checks = [self.confirmation.next(), self.check_at, self.servers.reachability.next(), self.sites.next()];
         times.into_iter().chain(waits).chain(checks).flatten().min()
     }
 
@@ -228,6 +234,8 @@ impl Forwarding {
     /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.
     pub(super) fn note_result(&mut self, cx: &mut ServerContext<'_>, to: &str, how: &OutboundResult) {
         match how {
+            // The links have their own watch.
+            _ if site_server(to).is_some() => {}
             OutboundResult::Answered(_) => {
                 self.servers.reachability.note_success(to);
                 self.confirm_queries(cx, to);

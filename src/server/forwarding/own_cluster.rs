@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::base::id::ConnId;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::OutboundResult;
+use crate::forward::servers::site_server;
 use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::wire::body::query::QueryOptions;
@@ -90,7 +91,7 @@ impl Forwarding {
 
     /// Begins the check of a connection.
     pub(in crate::server) fn check_cluster(&mut self, cx: &mut ServerContext<'_>, to: Arc<str>, conn: ConnId) {
-        if self.servers.region_of(&to).is_some() {
+        if self.servers.region_of(&to).is_some() || site_server(&to).is_some() {
             return self.outbound.on_checked(cx.now, &mut cx.conns.table, (&to, conn), Ok(()));
         }
         if !self.ask_cluster(cx, conn, Purpose::ClusterCheck(Arc::clone(&to), conn)) {

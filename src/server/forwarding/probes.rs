@@ -11,6 +11,7 @@ use log::Level;
 use crate::base::time::Instant;
 use crate::forward::outbound::{OutboundRequest, OutboundResult};
 use crate::forward::reachability::{LATE, ProbeResult};
+use crate::forward::servers::site_server;
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -57,7 +58,7 @@ impl Forwarding {
         let mut awaited: BTreeMap<&Arc<str>, Option<Instant>> = BTreeMap::new();
         for (purpose, to, since, waits) in self.outbound.purposes() {
             let (since, may_wait) = match purpose {
-                Purpose::Call(_) => (since, waits),
+                Purpose::Call(_) if site_server(to).is_none() => (since, waits),
                 Purpose::Stream(_) => (Instant::ZERO, false),
                 _ => continue,
             };

@@ -197,6 +197,9 @@ impl Forwarding {
                     None => self.serve_stream(cx, key),
                 }
             }
+            Decision::Region if cx.settings.sites.is_linked(&fields.region) => {
+                StreamNext::Refuse(crate::wire::class::STAYS_IN_SITE.to_owned())
+            }
             Decision::Region | Decision::NoPathToRegion => {
                 // The handler tells the caller.
                 if let Some(caller) = caller_of_stream(cx, conn, &body) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::api::CertificatePolicy;
 use crate::api::auth::secrets::Entropy;
+use crate::api::site::names::SiteNames;
 use crate::base::host::Host;
 use crate::base::id::ReplicaId;
 use crate::base::secret::Token;
@@ -66,6 +67,8 @@ impl From<RelayConfig> for Relay {
 pub struct Settings {
     /// The result of `Config::for_state_machine`. A reload replaces it.
     pub config: Config,
+    /// The names of this site and of the linked ones. The server keeps them current.
+    pub sites: Arc<SiteNames>,
     /// A UUID, kept in the data folder.
     pub server_id: String,
     /// Advertised `ip:port` of the RPC listener.
@@ -202,6 +205,7 @@ impl Settings {
     pub(crate) fn from_config(config: &Config, seed: u64, entropy: Entropy) -> Settings {
         Settings {
             config: config.for_state_machine(),
+            sites: Arc::new(SiteNames::new(&config.datacenter, Some(&config.datacenter), Vec::new())),
             has_own_agent: config.is_half && config.relay.is_none(),
             sign_interval: config.postgres.as_ref().map_or(config.election_timeout / 5, |it| it.lease_refresh),
             shares_log: config.postgres.is_some(),

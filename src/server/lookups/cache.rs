@@ -11,6 +11,8 @@ use std::time::Duration;
 use crate::api::portions;
 use crate::base::time::{Instant, WallTime};
 use crate::wire::body::catalog::Endpoints;
+use crate::wire::body::site::prepared::field;
+use crate::wire::patch::has_field;
 
 use super::expiry::Expiry;
 use super::request::{Credentials, Key, Listing, Request, hash};
@@ -107,6 +109,11 @@ impl Cache {
     ) -> bool {
         let most_bytes = BYTES_MAX.min(portions::LOOKUPS.of(memory_bytes));
         let (key, index) = (request.key, listing.meta.index);
+        // A query must not fail over to a site that has gone since, and its last result here is known to be wrong.
+        if request.is_prepared && has_field(&listing.body, field::SITE) {
+            self.forget(key);
+            return true;
+        }
         let has_fallen = |old: &Entry| {
             current_at.is_some_and(|at| at > old.stored_at)
                 || (listing.meta.known_leader && now.since(old.stored_at) >= AGE_MAX)
@@ -117,7 +124,9 @@ impl Cache {
         }
         self.remove(key);
         let can_answer = !Endpoints::is_empty_reply(&listing.body);
-        let listing = (listing.body.len() <= most_bytes / 2).then(|| listing.clone());
+        // An empty list must not pass for the answer of a site that cannot be reached.
+        let is_kept = listing.body.len() <= most_bytes / 2 && !(request.is_abroad && listing.is_empty());
+        let listing = is_kept.then(|| listing.clone());
         let entry = Entry { listing, index, namespace: request.options.namespace.clone(), stored_at: now, can_answer };
         self.bytes += entry.bytes();
         self.entries.insert(key, entry);
@@ -125,12 +134,17 @@ impl Cache {
         while self.bytes > most_bytes
             && let Some((_, _, oldest)) = self.by_age.pop_first()
         {
-            self.remove(oldest);
-            if self.entries.range(keys_of(oldest.credentials)).next().is_none() {
-                self.expiries.remove(&oldest.credentials);
-            }
+            self.forget(oldest);
         }
         true
+    }
+
+    /// Drops a result and its index, and with a caller's last one the expiry of its token.
+    pub(super) fn forget(&mut self, key: Key) {
+        self.remove(key);
+        if self.entries.range(keys_of(key.credentials)).next().is_none() {
+            self.expiries.remove(&key.credentials);
+        }
     }
 
     fn remove(&mut self, key: Key) {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::outcome::{Reply, ReplyResult};
+use crate::api::site::names::Named;
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::metric::{Id, Metrics};
@@ -120,7 +121,13 @@ impl Lookups {
         let (now, is_enabled) =
             (cx.now, cx.settings.relay.as_ref().map_or_else(is_dns, |relay| relay.keys.stale_lookups));
         let Some(active) = cx.calls.active(id).filter(|active| is_enabled && active.unparsed.is_none()) else { return };
-        let Some(request) = Request::of(&active.query).map(Arc::new) else { return };
+        // A server would take its own replica for the other site's, and a relay must first know what a name means.
+        let site = (!active.is_for_own_region(cx.settings)).then(|| cx.settings.sites.find(&active.fields.region));
+        let is_abroad = matches!(site, Some(Named::Linked(_)));
+        if (is_abroad && !cx.settings.is_relay()) || site == Some(Named::Undecided) {
+            return;
+        }
+        let Some(request) = Request::of(&active.query).map(|it| Arc::new(Request { is_abroad, ..it })) else { return };
         if active.fix_wait(now, cx.settings).is_none() && active.query.method.is(methods::HoldfastCatalog) {
             active.last_reply = self.reads.cache.body(&request.key);
         }
@@ -190,6 +197,7 @@ impl Lookups {
                 self.reads.refuse(cx, forwarding, &request);
                 None
             }
+            _ if code.kind == ErrorKind::SiteUnreachable => self.on_site_unreachable(cx, forwarding, id, &request),
             _ if accepts_old && is_outage(code) => self.on_failed(cx, forwarding, id),
             // DNS cannot pass on the text of an error.
             _ if is_dns => self.replace(cx, forwarding, id, 0),
@@ -230,6 +238,29 @@ impl Lookups {
         active.retries.start_anew();
         self.schedule(id, now);
         Some(Next::Route)
+    }
+
+    /// Gives a lookup at a site that cannot be reached its last result. Without one, the error stands at once.
+    fn on_site_unreachable(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        id: CallId,
+        request: &Request,
+    ) -> Option<Next> {
+        if request.is_prepared {
+            self.reads.cache.forget(request.key);
+        }
+        self.by_call.get(&id)?.check_at?;
+        let active = cx.calls.active(id)?;
+        let (index_min, may_wait) = (active.fields.min_query_index, active.until.is_some_and(|until| cx.now < until));
+        self.newest(cx, forwarding, id, index_min)?;
+        let has_news = self.reads.cache.index(&request.key) > index_min;
+        if may_wait && !has_news {
+            self.on_failed(cx, forwarding, id)
+        } else {
+            self.replace(cx, forwarding, id, index_min)
+        }
     }
 
     /// Holds a lookup that could not be forwarded, or replaces the error if its time is up.
@@ -308,10 +339,12 @@ impl Lookups {
         let (read_from, end_at) = (late_from + read_after, late_from + END_AFTER);
         // Only the first lookups of an outage wait to see whether it is more than an election.
         let hurries = is_hopeless && has_replaced;
+        // Another site is slow for all servers alike.
+        let may_cross = lookup.request.is_abroad || lookup.request.is_prepared;
         let round = &mut lookup.round;
         if now < late_from {
             round.forget_results();
-        } else if hurries || now >= read_from {
+        } else if hurries || (now >= read_from && (is_hopeless || !may_cross)) {
             round.begin_if_due(cx, forwarding, id, due);
             round.read_next(cx, forwarding, &mut self.reads, &lookup.request);
         }
@@ -382,7 +415,7 @@ impl Lookups {
         // The answer must not count as a sign that the leader serves.
         let active = cx.calls.active(id)?;
         (active.fields.allow_stale, active.answered_remotely) = (true, true);
-        self.replaced_at = Some(cx.now);
+        self.replaced_at = (!self.by_call.get(&id)?.request.is_abroad).then_some(cx.now).or(self.replaced_at);
         self.end(cx, forwarding, id, if is_cached { "cached" } else { "stale" });
         Some(Next::Answer(Reply::of(ReplyResult::Body(body))))
     }

@@ -134,6 +134,7 @@ impl Reads {
             return self.cache.set_expiry(request, Expiry::Never, 0);
         }
         let QueryOptions { region, auth_token, .. } = request.options.clone();
+        let region = if request.is_abroad { cx.settings.region.clone() } else { region };
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
         let body = GenericRequest { query }.to_bytes();
         let to = match forwarding.leaderless_since {

@@ -11,11 +11,15 @@ use crate::wire::body::catalog::view;
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
 use crate::wire::body::session::SEEN;
 use crate::wire::methods::{self};
+use crate::wire::msgpack::{Decoder, Kind};
 use crate::wire::msgpack::{Encoder, Msg};
 use crate::wire::patch::{replace_fields, text_at};
 
 /// The fields of a request that affect only when and where it is answered. All others are part of its [`Key`].
 const TIMING_FIELDS: [&str; 5] = ["MinQueryIndex", "MaxQueryTime", "AllowStale", CONSISTENT, SEEN];
+
+/// Consul's replies without a service or a node.
+const EMPTY_JSON: [&[u8]; 4] = [b"[]", b"{}", b"null", br#"{"Node":null,"Services":null}"#];
 
 /// The hash of a caller's token, and that of its identity and of the region that judges it.
 pub(super) type Credentials = ([u8; 32], [u8; 32]);
@@ -38,6 +42,9 @@ pub(super) struct Request {
     /// The lookup as a stale read that does not block.
     pub(super) stale: Query,
     pub(super) options: QueryOptions,
+    /// Whether the lookup is for a linked site, and whether it is a prepared query, which may fail over to one.
+    pub(super) is_abroad: bool,
+    pub(super) is_prepared: bool,
 }
 
 impl Request {
@@ -60,7 +67,8 @@ impl Request {
         identity.encode(&mut e);
         let credentials = (hash(identity.token.as_bytes()), hash(&e.out));
         let key = Key { credentials, arguments: hash(&[&*body, query.method.name.as_bytes()].concat()) };
-        Some(Request { key, stale: Query { body, ..query.clone() }, options })
+        let is_prepared = matches!(text_at(&body, &["View"]), Some(view::QUERY | view::QUERY_ENDPOINTS));
+        Some(Request { key, stale: Query { body, ..query.clone() }, options, is_abroad: false, is_prepared })
     }
 }
 
@@ -79,6 +87,21 @@ impl Listing {
     /// Whether the server has neither data nor ever heard a leader, so that its empty list means nothing.
     pub(super) fn is_uninformed(&self) -> bool {
         self.meta.index <= 1 && !self.meta.known_leader && self.meta.last_contact == i64::MAX
+    }
+
+    /// Whether the reply lists nothing.
+    pub(super) fn is_empty(&self) -> bool {
+        let (mut d, mut is_empty) = (Decoder::new(&self.body), true);
+        for _ in 0..d.map().ok().flatten().unwrap_or(0) {
+            let (Ok(name), Ok(mut value)) = (d.str(), d.raw().map(Decoder::new)) else { break };
+            is_empty &= match value.kind() {
+                _ if name == "JSON" => value.bytes().is_ok_and(|json| EMPTY_JSON.contains(&json)),
+                Ok(Kind::Array) => value.array() == Ok(Some(0)),
+                Ok(Kind::Map) => value.map() == Ok(Some(0)),
+                _ => true,
+            };
+        }
+        is_empty
     }
 
     /// Returns the body, with metadata that says that no leader has confirmed it for `age` more.

@@ -135,6 +135,8 @@ pub(in crate::server) struct Discovery {
     nomad_addresses: BTreeSet<Arc<str>>,
     /// The facts by which that table's cluster is recognized.
     cluster: OwnCluster,
+    /// The servers' datacenter and the linked sites, until they have been taken.
+    pub(in crate::server) sites: Option<(String, Vec<String>)>,
     /// Whether a server of that cluster has named its datacenter, which Nomad's do not.
     is_identified: bool,
     /// Whether that table is from a server that has no cluster yet.
@@ -387,6 +389,7 @@ impl Discovery {
             (self.cluster.id, self.is_identified) = (table.cluster.clone(), !table.datacenter.is_empty());
         }
         self.is_unformed = replacement::is_unformed(table);
+        self.sites = Some((table.datacenter.clone(), table.sites.clone()));
         self.cluster.servers = table.servers.iter().map(|row| row.id.clone()).collect();
         neighbours(table)
     }

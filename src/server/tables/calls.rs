@@ -159,6 +159,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) accepts_old_result: bool,
     /// Set once a call has had its one chance to be forwarded in a batch. The reference counts the call while it lasts.
     pub(in crate::server) batch_count: Option<Arc<()>>,
+    /// Set once the call has been sent to another site.
+    pub(in crate::server) abroad: Option<Box<Abroad>>,
 }
 
 impl ActiveCall {
@@ -170,6 +172,13 @@ impl ActiveCall {
     /// Returns whether the call asks to wait for a change or for a lock.
     pub(in crate::server) fn may_wait(&self) -> bool {
         self.fields.min_query_index > 0 || self.fields.wait_time > 0
+    }
+
+    /// Ends a failover, and gives the call its own request again.
+    pub(in crate::server) fn come_home(&mut self) -> Option<FailoverRun> {
+        let mut run = self.abroad.take()?.failover?;
+        (self.query.body, self.fields) = std::mem::take(&mut run.own);
+        Some(run)
     }
 
     /// Starts the call's time limits anew, after a wait for memory.
@@ -241,8 +250,28 @@ impl ActiveCall {
             last_reply: None,
             accepts_old_result: false,
             batch_count: None,
+            abroad: None,
         }
     }
+}
+
+/// The state of a call that is at another site.
+#[derive(Default)]
+pub(in crate::server) struct Abroad {
+    /// The caller's rules, which stand for its token there.
+    pub(in crate::server) rules: String,
+    pub(in crate::server) failover: Option<FailoverRun>,
+}
+
+/// The progress of a prepared query through other sites. Meanwhile the call has the request for the present one.
+pub(in crate::server) struct FailoverRun {
+    pub(in crate::server) plan: crate::api::outcome::FailOver,
+    /// The call's own request.
+    pub(in crate::server) own: (Arc<[u8]>, RouteFields),
+    /// Number of sites that have been asked.
+    pub(in crate::server) asked: usize,
+    /// The first error.
+    pub(in crate::server) fault: Option<(String, crate::wire::class::ErrorCode)>,
 }
 
 /// The current step of an active call.

@@ -107,6 +107,9 @@ pub(in crate::server) fn on_read_ready(
     }
     active.retries.start_anew();
     active.caught_up = true;
+    if cx.settings.sites.is_linked(&active.fields.region) && active.fields.region != cx.settings.region {
+        return Next::Route;
+    }
     // No change would reach such an index, so the caller has it from Consul.
     if !active.last_run && is_ahead(active, cx.current_state, cx.ctx) {
         let asked = u64::try_from(active.fields.max_query_time).ok().filter(|nanos| *nanos > 0);

@@ -212,6 +212,7 @@ impl Parking {
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
             | Outcome::FetchKeys(_)
+            | Outcome::FailOver(_)
             | Outcome::Cluster { .. } => {
                 self.resolve(cx.outputs, group, Reply::error(ErrorKind::Other, "internal error"));
             }

@@ -4,6 +4,7 @@
 //! several rules have the same name, in one policy or in several, `deny` wins over `write`, and `write` over `read`.
 //! Source: Consul 1.22 `acl`.
 
+mod crossing;
 mod parse;
 mod templates;
 mod translation;
@@ -25,6 +26,7 @@ pub(super) enum Resource {
     Service,
     Node,
     Agent,
+    Query,
 }
 
 /// The access that a call needs.
@@ -104,7 +106,7 @@ impl NameRules {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ConsulRules {
     /// The rules by [`Resource`].
-    named: [NameRules; 5],
+    named: [NameRules; 6],
     acl: Option<Level>,
     operator: Option<Level>,
     /// Whether the policy has `operator = "write"`, which allows only `force-leave` of a client.

@@ -98,7 +98,7 @@ impl Rules {
 
     /// Parses a stored policy, which may predate the rejection of unknown keys: those are skipped. Returns empty rules
     /// if the text cannot be parsed at all. It may have any length, since the migration has added to it.
-    pub(super) fn parse_stored(text: &str) -> Rules {
+    pub(crate) fn parse_stored(text: &str) -> Rules {
         let why = match Rules::read(text, KeyMatching::Checked) {
             Ok(rules) => return rules,
             Err(why) => why,

@@ -77,6 +77,9 @@ pub(crate) fn with_digests(
             replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
         }
         Command::AuthorityReplace(new) => replace(&mut new.key, source, Some(Holder::Authority)),
+        Command::SitesChange { change } => {
+            change.identity.iter_mut().for_each(|own| replace(&mut own.seed, source, Some(Holder::Site)));
+        }
         Command::OneTimeTokenUpsert { token } => {
             replace(&mut token.one_time_secret_id, source, Some(Holder::OneTime(&token.accessor_id)));
         }
@@ -132,6 +135,7 @@ pub(crate) fn has_secret(command: &Command) -> bool {
         | Command::EnrolmentTokenReplace { token, .. } => is_secret(&token.secret_id),
         Command::ConsulLogin { token, .. } => is_secret(&token.secret_id),
         Command::AuthorityReplace(new) => is_secret(&new.key),
+        Command::SitesChange { change } => change.identity.as_ref().is_some_and(|own| is_secret(&own.seed)),
         Command::OneTimeTokenUpsert { token } => is_secret(&token.one_time_secret_id),
         Command::OneTimeTokenTake { secret_id } => is_secret(secret_id),
         Command::NodeRegister { node } => node_secrets(&node.0).next().is_some_and(|(_, text)| is_secret(text)),

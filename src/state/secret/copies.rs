@@ -1,5 +1,5 @@
 //! The encrypted copies of the secrets that the servers need again: those of tokens, one-time tokens and locks, the
-//! URLs of auth methods, and the key of the cluster's own CA.
+//! URLs of auth methods, and the keys of the cluster's own CA and of the site.
 //!
 //! The state has no keys. A copy that it makes itself, during the conversion, is unencrypted until the leader's
 //! re-encryption reaches it.
@@ -33,6 +33,8 @@ pub(crate) enum Holder<'a> {
     Lock(&'a str, &'a str),
     /// The cluster's own CA.
     Authority,
+    /// This site, as other sites know it.
+    Site,
     /// The auth method with this name, in any letter case.
     Method(&'a str),
 }
@@ -45,6 +47,7 @@ impl<'a> Holder<'a> {
             Holder::OneTime(accessor) => ["o", accessor].concat(),
             Holder::Lock(namespace, path) => ["l", namespace, "\0", path].concat(),
             Holder::Authority => "a".to_owned(),
+            Holder::Site => "s".to_owned(),
             Holder::Method(name) => ["m", &name.to_ascii_lowercase()].concat(),
         }
     }
@@ -59,6 +62,7 @@ impl<'a> Holder<'a> {
             ("t", accessor) => Some(Holder::Token(accessor)),
             ("o", accessor) => Some(Holder::OneTime(accessor)),
             ("l", place) => place.split_once('\0').map(|(namespace, path)| Holder::Lock(namespace, path)),
+            ("s", "") => Some(Holder::Site),
             ("a", "") => Some(Holder::Authority),
             ("m", name) => Some(Holder::Method(name)),
             _ => None,
@@ -142,6 +146,7 @@ impl State {
             Holder::OneTime(accessor) => Some(&*self.one_time_token(accessor)?.one_time_secret_id),
             Holder::Lock(namespace, path) => Some(&*self.var(namespace, path)?.lock.as_ref()?.id),
             Holder::Authority => Some(&*self.authorities()?.key),
+            Holder::Site => Some(&*self.site_identity()?.seed),
             Holder::Method(name) => Some(&*self.consul_acl().method(name)?.url_copy),
         });
         stored == Some(&*copy.digest)
@@ -177,6 +182,7 @@ impl State {
             Command::LocksExpire { locks } => {
                 locks.iter().map(|name| Holder::Lock(&name.namespace, &name.path).key()).collect()
             }
+            Command::SitesEnd => vec![Holder::Site.key()],
             Command::LockBreak { namespace, path } => vec![Holder::Lock(namespace, path).key()],
             Command::AclDeleteTokens { accessor_ids } | Command::AclExpireTokens { accessor_ids } => {
                 accessor_ids.iter().flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
@@ -242,7 +248,10 @@ impl State {
         let one_time = tokens().filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
         let holders = tokens().count() + one_time.count() + self.lock_count();
         let methods = self.consul_acl().methods().filter(|method| !method.url_copy.is_empty());
-        let holders = holders + methods.count() + usize::from(self.authorities().is_some());
+        let holders = holders
+            + methods.count()
+            + usize::from(self.authorities().is_some())
+            + usize::from(self.site_identity().is_some());
         let copies = &self.secret_copies;
         assert!(copies.rows.values().all(|copy| self.is_held(copy)));
         assert_eq!(copies.len(), if self.stores_digests() { holders } else { 0 });

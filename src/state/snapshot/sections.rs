@@ -84,6 +84,8 @@ sections! {
     history::rows::OF_KEYS => key_history,
     history::losses::OF_KEYS,
     history::backlog::SECTION,
+    crate::state::site::SECTION => sites,
+    crate::state::site::prepared::SECTION => queries,
 }
 
 // Checks the list at compile time.

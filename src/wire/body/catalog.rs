@@ -8,6 +8,7 @@ use crate::wire::msgpack::{Bytes, Decoder, Msg, Result, SparseMap, shared};
 use crate::wire_structs;
 
 use super::query::{QueryMeta, QueryOptions};
+use super::site::prepared::{Failover, field};
 
 /// The name and the ID of the service as which the servers appear.
 pub(crate) const SERVERS_SERVICE: &str = "consul";
@@ -43,6 +44,9 @@ pub(crate) mod view {
     /// The word for the status of a node or of one of its instances; empty if there is none such.
     pub(crate) const ALIAS: &str = "alias";
 
+    /// The results of a prepared query: in Consul's JSON, and as [`Endpoints`](super::Endpoints).
+    pub(crate) const QUERY: &str = "query";
+    pub(crate) const QUERY_ENDPOINTS: &str = "query-endpoints";
     /// The name for which [`MEMBERS`] has only the servers.
     pub(crate) const WAN: &str = "wan";
 }
@@ -77,6 +81,10 @@ wire_structs! {
         has_meta: bool = "WithMeta",
         /// See [`VERSION`]. It is added when the request is forwarded.
         version: Vec<u64> = "Version",
+        /// The most instances that [`view::QUERY`] lists; 0 for all.
+        limit: u32 = "Limit",
+        /// The prepared query that another site has sent, in place of a name.
+        failover: Option<Failover> = "Failover",
         ..query: QueryOptions,
     }
 
@@ -129,13 +137,16 @@ impl CatalogRequest {
             node_meta,
             has_meta,
             version: _,
+            limit,
+            failover,
             query,
         } = self;
         map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
         map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
         map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
         map.flag("AllowStale", query.allow_stale).text("Instance", instance).text("Domain", domain);
-        map.flag("WithMeta", *has_meta);
+        map.flag("WithMeta", *has_meta).unsigned("Limit", (*limit).into());
+        failover.iter().for_each(|failover| failover.encode(map.field("Failover")));
         if !tags.is_empty() {
             tags.encode(map.field("Tags"));
         }
@@ -179,6 +190,9 @@ pub(crate) struct Endpoints<'a> {
     pub(crate) meta: Vec<(&'a str, &'a str)>,
     /// The name of an address without the zone's, such as `db.service`; empty for none.
     pub(crate) owner: &'a str,
+    /// The fields of a prepared query's reply. The site is empty for this one.
+    pub(crate) site: &'a str,
+    pub(crate) ttl_seconds: Option<u32>,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
     /// Size of the reply.
@@ -230,6 +244,8 @@ impl<'a> Endpoints<'a> {
                     }
                 }
                 Endpoints::OWNER_FIELD => found.owner = d.str()?,
+                field::SITE => found.site = d.str()?,
+                field::TTL => found.ttl_seconds = Some(u32::decode(&mut d)?),
                 "KnownLeader" => found.known_leader = d.bool()?,
                 _ => d.skip()?,
             }

@@ -29,6 +29,8 @@ pub mod service;
 pub mod session;
 #[cfg(feature = "server")]
 pub(crate) mod silent_nodes;
+#[cfg(feature = "server")]
+pub(crate) mod site;
 pub mod status;
 #[cfg(feature = "server")]
 pub(crate) mod top;

@@ -102,6 +102,8 @@ wire_structs! {
             datacenter: String = "Datacenter",
             /// Shows that the server has a gossip key, and which one, to a caller that has it too.
             proof: String = "Proof",
+            /// The names of the sites that the cluster is linked to.
+            sites: Vec<String> = "Sites",
         }
     }
     /// Reply of Status.RaftStats.

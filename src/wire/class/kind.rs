@@ -6,8 +6,8 @@
 use crate::base::words::words;
 
 use super::{
-    ACL_NOT_FOUND, Class, MatchAt, NO_LEADER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED, WRONG_SESSION_KEY,
-    without_prefixes,
+    ACL_NOT_FOUND, Class, MatchAt, NO_LEADER, NO_PATH_TO_DATACENTER, NOT_ENROLLED, OUTCOME_UNKNOWN, PERMISSION_DENIED,
+    SITE_UNREACHABLE, STAYS_IN_SITE, WRONG_SESSION_KEY, without_prefixes,
 };
 
 words! {
@@ -88,6 +88,10 @@ words! {
         OverBudget = "over-budget",
         /// The caller's key is not enrolled, or its enrolment is revoked.
         NotEnrolled = "not-enrolled",
+        /// The call is for a linked site that does not answer. It has not been carried out.
+        SiteUnreachable = "site-unreachable",
+        /// The call is for a linked site, and is of a kind that no link carries.
+        StaysInSite = "stays-in-site",
     }
     /// Returns the name used on the wire.
     pub(crate) fn word;
@@ -136,6 +140,9 @@ const BEGINNINGS: &[(&str, ErrorKind)] = &[
     ("all servers must run this version first", ErrorKind::NeedsUpgrade),
     ("entry of ", ErrorKind::EntryTooLarge),
     (NOT_ENROLLED, ErrorKind::NotEnrolled),
+    (NO_PATH_TO_DATACENTER, ErrorKind::NoPathToRegion),
+    (SITE_UNREACHABLE, ErrorKind::SiteUnreachable),
+    (STAYS_IN_SITE, ErrorKind::StaysInSite),
 ];
 
 /// Texts that Nomad and released servers may wrap in others.

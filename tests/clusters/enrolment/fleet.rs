@@ -89,9 +89,14 @@ impl Machine {
 
     /// Whether this agent's DNS port resolves `service`.
     pub fn finds(&self, service: &str) -> bool {
+        self.resolves(&format!("{service}.service.consul"))
+    }
+
+    /// Whether this agent's DNS port resolves a name to the address of [`Machine::register`].
+    pub fn resolves(&self, name: &str) -> bool {
         let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        socket.send_to(&dns::question(service), self.port(6)).unwrap();
+        socket.send_to(&dns::question_for(name), self.port(6)).unwrap();
         let length = socket.recv(&mut response).unwrap();
         response[..length].ends_with(&[192, 0, 2, 1])
     }

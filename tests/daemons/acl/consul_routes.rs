@@ -8,7 +8,7 @@ use crate::rig::daemon::start_like_consul;
 use crate::rig::{Value, eventually, json, own_address};
 
 const ACL: &str = "-hcl=acl { enabled = true default_policy = \"deny\" tokens { initial_management = \"root\" } }";
-const RESOURCES: [&str; 7] = ["key", "session", "service", "node", "agent", "operator", "acl"];
+const RESOURCES: [&str; 8] = ["key", "session", "service", "node", "agent", "query", "operator", "acl"];
 /// The ID of an ACL object that does not exist.
 const UNKNOWN: &str = "a1b2c3d4-0001-0002-0003-00000000abcd";
 
@@ -57,7 +57,12 @@ fn prepare(root: &Consul, pattern: &str, node: &str, rpc: &str) -> (String, Stri
     }
     let session = || root.session(r#"{"TTL": "1h", "Checks": []}"#);
     let outside = json!({ "Node": "outside", "Address": "192.0.2.1" });
+    let prepared = json!({ "Name": "web", "Service": { "Service": "web" } });
     let name = match path {
+        "query/:/explain" | "query/:/execute" | "query/:" | "query" => {
+            root.request("POST", "query", prepared.to_string());
+            root.get("query/web/explain").json()["Query"]["ID"].as_str().unwrap().to_owned()
+        }
         "session/node/*" | "session/list" => (session(), node.to_owned()).1,
         "health/state/*" => "any".to_owned(),
         "agent/join/:" => rpc.to_owned(),
@@ -75,6 +80,7 @@ fn prepare(root: &Consul, pattern: &str, node: &str, rpc: &str) -> (String, Stri
         "agent/check/register" => ("", json!({ "Name": "web", "ServiceID": "web", "TTL": "1h" })),
         "agent/check/update/*" => ("", json!({ "Status": "passing" })),
         "agent/maintenance" | "agent/service/maintenance/*" => ("?enable=false", json!({})),
+        "query" | "query/:" => ("", prepared),
         "operator/raft/peer" => ("?id=none", json!({})),
         "acl/auth-method" | "acl/auth-method/:" => ("", json!({ "Type": "jwt" })),
         _ => ("", json!({})),

@@ -87,6 +87,9 @@ fn the_name_in_the_certificate_follows_the_servers_region() {
     let status = ["--ca-file", &ca, "--cert-file", &cert, "--key-file", &key, "status"];
     assert!(east.holdfast(&status).ok().contains("region east"));
     east.holdfast(&[&status[..], &["--region", "west"]].concat()).failed(3);
+    // A command that may be meant for a site expects the server's own name.
+    let far = east.holdfast(&[&status[..6], &["node", "list", "--region", "west"]].concat()).failed(1);
+    assert!(far.contains("No path to"), "{far}");
     // The cause of a failed look-up is reported, and not the name that the default region would have.
     let error = east.holdfast(&["--ca-file", &ca, "var", "put", "a", "k=v"]).failed(3);
     assert!(error.contains("--cert-file") && !error.contains("global"), "{error}");

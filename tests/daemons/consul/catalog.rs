@@ -46,7 +46,6 @@ fn nodes_members_and_servers_are_read_as_in_consul() {
     for (path, status, text) in [
         ("health/connect/web", 501, "service mesh"),
         ("agent/connect/ca/roots", 501, "service mesh"),
-        ("query", 501, "prepared queries"),
         ("event/list", 501, "events"),
         ("acl/oidc/auth-url", 501, "ACLs"),
         ("operator/keyring", 501, "(gossip)"),

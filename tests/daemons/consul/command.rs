@@ -6,6 +6,7 @@ mod halves;
 mod leaving;
 mod membership;
 mod restores;
+mod sites;
 mod tls;
 mod tokens;
 

@@ -287,6 +287,30 @@ fn a_rate_limit_is_waited_out_and_a_refused_list_is_reported() {
 }
 
 #[test]
+fn prepared_queries_keep_their_ids_and_follow_consul() {
+    const ID: &str = "00000000-0000-4000-8000-00000000000a";
+    let (mock, server, here) = start();
+    let query = |service: &str| json!({ "ID": ID, "Name": "web", "Service": { "Service": service } });
+    let unfit = json!({ "ID": ANONYMOUS, "Name": "near", "Service": { "Service": "db", "Near": "_agent" } });
+    let import = |options: &[&str]| mock.import(&server, &[options, &["--json"]].concat()).json();
+    mock.set("query", json!([query("web"), unfit]));
+    assert_eq!(counts(&import(&["--dry-run"]), "prepared-queries"), [1, 0, 0, 0]);
+    assert!(import(&[])["omitted"].to_string().contains("Near"));
+    assert_eq!(counts(&import(&[]), "prepared-queries"), [0, 0, 0, 1]);
+    mock.set("query", json!([query("shop")]));
+    assert_eq!(counts(&import(&[]), "prepared-queries"), [0, 1, 0, 0]);
+
+    // A list that Consul refuses deletes nothing.
+    mock.answer("query", 500, "No cluster leader");
+    assert!(import(&[])["omitted"].to_string().contains("/v1/query: status 500"));
+    assert_eq!(here.get(&format!("query/{ID}")).json()[0]["Service"]["Service"], "shop");
+    mock.set("query", json!([]));
+    assert_eq!(counts(&import(&[]), "prepared-queries"), [0, 0, 1, 0]);
+    assert_eq!(here.request("POST", "query", r#"{"Name":"own","Service":{"Service":"db"}}"#).status, 200);
+    assert!(mock.import(&server, &[]).failed(1).contains("prepared queries"));
+}
+
+#[test]
 fn external_nodes_are_copied_with_their_services_and_checks() {
     let (mock, server, here) = start();
     mock.set("catalog/nodes", json!([{ "Node": "RDS" }, { "Node": "web1" }]));

@@ -38,11 +38,13 @@ use holdfast::internal::wire::entry::key::{RecoveryRecord, RootKey};
 use holdfast::internal::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::internal::wire::entry::liveness::{Contact, LivenessUpdate};
 use holdfast::internal::wire::entry::object::ObjectWrite;
+use holdfast::internal::wire::entry::prepared::PreparedQuery;
 use holdfast::internal::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd, Scope};
 use holdfast::internal::wire::entry::secret::{SecretCopy, WithSecrets};
 use holdfast::internal::wire::entry::server::ServerRecord;
 use holdfast::internal::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 use holdfast::internal::wire::entry::session::{SessionOpen, SessionStamp};
+use holdfast::internal::wire::entry::site::{LinkStage, SiteIdentity, SiteLink, SitesChange};
 use holdfast::internal::wire::entry::var::{EncryptedItems, LockName, ReencryptedVar, VarApply, VarOp, VarOpKind};
 use holdfast::internal::wire::entry::{Command, Entry};
 use holdfast::internal::wire::msgpack::SharedBytes;
@@ -196,6 +198,8 @@ pub fn entries() -> Vec<Entry> {
     extended_catalog(&mut log);
     key_histories(&mut log);
     conditional_erasures(&mut log);
+    sites(&mut log);
+    prepared_queries(&mut log);
     log.entries
 }
 
@@ -1213,6 +1217,68 @@ fn conditional_erasures(log: &mut Log) {
         log.push(Command::HistoryEraseUpTo { namespace: Some("default".into()), path: "erased".into(), up_to });
     }
     log.push(Command::HistoryEraseUpTo { namespace: None, path: "erased".into(), up_to: numbers[2] });
+}
+
+/// Links a site, changes its grant, ends the link and links again. No restore takes a step back.
+fn sites(log: &mut Log) {
+    let row = |stage, name: &str, key: &str, expires| {
+        let mut link = SiteLink::default();
+        (link.stage, link.name, link.key, link.expires) = (stage, name.into(), key.into(), expires);
+        link.servers = names(&["10.0.0.4:4647"]);
+        link
+    };
+    let change = |key: &str, stored: SiteLink, fill: &dyn Fn(&mut SitesChange)| {
+        let (mut change, mut identity) = (Box::<SitesChange>::default(), SiteIdentity::default());
+        (identity.key, identity.seed, identity.pass_digest) = (key.into(), "seed".into(), "pass".into());
+        (change.identity, change.stored) = ((!key.is_empty()).then_some(identity), vec![stored]);
+        fill(&mut change);
+        Command::SitesChange { change }
+    };
+    let restore = |log: &mut Log, id: u64, saved: Vec<u8>| {
+        let end = RestoreEnd { id, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+        log.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: saved.len() as u64 }));
+        log.push(Command::RestoreChunk(RestoreChunk { id, offset: 0, bytes: Bytes(saved) }));
+        log.push(Command::RestoreFinish { end, min_index: 0 });
+    };
+    let soon = log.time_in(3_600) / SECOND;
+    log.push(change("", row(LinkStage::Invited, "", "without an own key", soon), &|_| {}));
+    log.push(change("first", row(LinkStage::Invited, "", "used", soon), &|_| {}));
+    log.push(change("", row(LinkStage::Joining, "late", "expired", 1), &|_| {}));
+    let accept = |change: &mut SitesChange| {
+        (change.expected, change.removed) = ([("dc2".to_owned(), 0)].into(), names(&["invited/used"]));
+        change.is_decision = true;
+    };
+    for _ in 0..2 {
+        log.push(change("", row(LinkStage::Linked, "DC2", "theirs", 0), &accept));
+    }
+    let saved = snapshot_bytes(&log.state);
+    for id in ["dc2", "absent"] {
+        log.push(Command::SiteGrant { id: id.into(), rules: Some("node { policy = \"read\" }".into()) });
+    }
+    restore(log, 125, saved);
+    log.push(Command::SitesEnd);
+    let mut lost = Log { state: log.state.clone(), entries: log.entries.clone(), ..*log };
+    lost.push(change("second", row(LinkStage::Linked, "dc3", "others", 0), &|change| change.is_decision = true));
+    restore(log, 127, snapshot_bytes(&lost.state));
+}
+
+/// Stores queries, refuses a stale change and a name that is taken, and deletes one.
+fn prepared_queries(log: &mut Log) {
+    let set = |id: &str, name: &str, is_template, replaces| {
+        let mut query = Box::<PreparedQuery>::default();
+        (query.id, query.name, query.is_template, query.service) = (id.into(), name.into(), is_template, "web".into());
+        (query.tags, query.sites, query.nearest, query.ttl) = (names(&["!old"]), names(&["dc2"]), 1, "5s".into());
+        Command::QuerySet { query, replaces }
+    };
+    let index = log.push(set("a", "Web", false, 0));
+    for command in [set("b", "web", false, 0), set("b", "", true, 0), set("c", "", false, 0), set("a", "old", false, 1)]
+    {
+        log.push(command);
+    }
+    log.push(set("a", "geo-", true, index));
+    for id in ["c", "absent"] {
+        log.push(Command::QueryDelete { id: id.into() });
+    }
 }
 
 /// Makes versions of variables, removes them by number, room, age and request, re-encrypts one, and restores them.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use crate::api::http::router::PlanResult;
 use crate::base::service::{CheckStatus, in_field};
 use crate::wire::body::agentless::{DeregisterRequest, RegisterRequest};
+use crate::wire::body::query::WriteRequest;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::service::InstanceDetails;
@@ -55,16 +56,16 @@ impl ConsulRequest<'_> {
         let outline = || RegisterRequest { write: self.write(), ..RegisterRequest::default() };
         let body = self.body(|| self.call(methods::CatalogRegister, &outline(), ConsulRendering::True))?;
         let (registration, definitions) = parse_large(body, registration)?;
-        self.require_own_datacenter(&registration.datacenter)?;
-        let arguments = RegisterRequest { definitions, registration, write: self.write() };
+        let write = WriteRequest { region: self.region_with(&registration.datacenter)?, ..self.write() };
+        let arguments = RegisterRequest { definitions, registration, write };
         self.call(methods::CatalogRegister, &arguments, ConsulRendering::True)
     }
 
     pub(super) fn catalog_deregister(&self) -> PlanResult {
         let (datacenter, removal) = parse(&self.request.body, removal)?;
-        self.require_own_datacenter(&datacenter)?;
+        let write = WriteRequest { region: self.region_with(&datacenter)?, ..self.write() };
         let has_own_token = !self.write_with_own_token().auth_token.is_empty();
-        let arguments = DeregisterRequest { has_own_token, removal, write: self.write() };
+        let arguments = DeregisterRequest { has_own_token, removal, write };
         self.call(methods::CatalogDeregister, &arguments, ConsulRendering::True)
     }
 }

@@ -22,7 +22,8 @@ impl ConsulRequest<'_> {
 
     pub(super) fn datacenters(&self) -> PlanResult {
         self.allows_stale()?;
-        self.constant(serde_json::json!([self.info.agent.datacenter]).to_string())
+        let sites = &self.info.agent.sites;
+        self.constant(serde_json::json!(Vec::from_iter([&sites.shown].into_iter().chain(&sites.linked))).to_string())
     }
 
     /// Plans `agent/members`, which does not block.
@@ -48,7 +49,7 @@ impl ConsulRequest<'_> {
     }
 
     pub(super) fn datacenter_coordinates(&self) -> PlanResult {
-        let name = &self.info.agent.datacenter;
+        let name = self.info.agent.datacenter();
         self.constant(serde_json::json!([{ "Datacenter": name, "AreaID": "wan", "Coordinates": [] }]).to_string())
     }
 
@@ -69,7 +70,9 @@ impl ConsulRequest<'_> {
             instance: String::new(),
             tags: taken("tag").map(|(_, tag)| tag.to_owned()).collect(),
             passing: view == view::SERVICE_HEALTH && self.switch("passing")?,
-            datacenter: self.info.agent.datacenter.clone(),
+            datacenter: self.site().to_owned(),
+            limit: 0,
+            failover: None,
             domain: String::new(),
             node_meta,
             query: QueryOptions { filter: self.query.text("filter"), ..query },

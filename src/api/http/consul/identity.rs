@@ -25,8 +25,8 @@ const NO_DATE: &str = "1970-01-01T00:00:01Z";
 pub(crate) struct ConsulAgent {
     /// The name of the server or relay.
     pub(crate) name: String,
-    /// The datacenter of the server or relay.
-    pub(crate) datacenter: String,
+    /// The names of the process's own site and of the linked ones.
+    pub(crate) sites: std::sync::Arc<crate::api::site::names::SiteNames>,
     /// The address or host name at which other machines reach this one.
     pub(crate) host: String,
     /// The server's ID; `None` for a relay.
@@ -73,6 +73,11 @@ pub(crate) struct ConsulNode {
 }
 
 impl ConsulAgent {
+    /// Returns the name by which the process calls its site.
+    pub(in crate::api::http) fn datacenter(&self) -> &str {
+        &self.sites.shown
+    }
+
     /// Returns the name of the node or, if there is none, of the process.
     pub(super) fn node_name(&self) -> &str {
         self.node.as_ref().map_or(&self.name, |node| &node.name)
@@ -91,7 +96,7 @@ impl ConsulAgent {
         let address = self.node.as_ref().and_then(|node| node.address);
         let address = &address.map_or_else(|| self.host.clone(), |address| address.to_string());
         let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-        let (id, name, datacenter, is_server) = (self.id(), self.node_name(), &self.datacenter, self.is_server());
+        let (id, name, datacenter, is_server) = (self.id(), self.node_name(), self.datacenter(), self.is_server());
         Member { id, name, address, port, datacenter, is_server, has_acls, status: ServerStatus::Alive }.to_json()
     }
 }
@@ -128,7 +133,7 @@ impl ConsulRequest<'_> {
     /// Nomad places a sidecar or a gateway only where `GRPCPort` is above 0.
     pub(super) fn agent_self(&self) -> PlanResult {
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
-        let (id, datacenter, is_server) = (agent.id(), &agent.datacenter, agent.is_server());
+        let (id, datacenter, is_server) = (agent.id(), agent.datacenter(), agent.is_server());
         // Only a server knows who may read the metadata, and probes must not wait for one.
         let node =
             agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));

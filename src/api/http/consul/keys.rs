@@ -97,7 +97,7 @@ impl ConsulRequest<'_> {
         let redirect = paths::alternative(&key, &self.request.query).filter(|_| self.request.method == "PUT");
         self.sparse_call(methods::KvApply, ConsulRendering::Applied, |map| {
             map.text("Location", redirect.map(|to| to.location).unwrap_or_default());
-            let ops = map.text("Region", &*self.info.region).text("AuthToken", self.token()).field("Ops");
+            let ops = map.text("Region", self.region()).text("AuthToken", self.token()).field("Ops");
             ops.array(1);
             SparseMap::write(ops, |op| {
                 op.text("Verb", verb).text("Key", key).text("Value", value.0);

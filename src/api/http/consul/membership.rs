@@ -15,7 +15,7 @@ const NO_AGENT: &str = "this process has no node agent; remove a server with \"h
 impl ConsulRequest<'_> {
     pub(super) fn join(&self) -> PlanResult {
         if self.switch("wan")? {
-            return Err(refusal(501, "other datacenters are not served: remove wan"));
+            return Err(refusal(501, "no route links sites: use retry_join_wan, or \"holdfast site link\""));
         }
         let wrong = || refusal(400, "the address to join must be a host name or an IP address, with or without a port");
         let address = self.info.agent.join_ports.server_address(self.name()).ok_or_else(wrong)?;

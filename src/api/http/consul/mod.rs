@@ -15,6 +15,7 @@ mod losses;
 mod membership;
 mod operator;
 mod paths;
+mod prepared;
 mod registration;
 mod render;
 pub(super) mod routes;
@@ -23,8 +24,10 @@ mod stored;
 use std::sync::LazyLock;
 
 use crate::api::methods::Served;
+use crate::api::site::names::Named;
 use crate::api::{self};
 use crate::wire::body::query::{MAX_STALE, QueryOptions, WriteRequest};
+use crate::wire::class::{NO_PATH_TO_DATACENTER, STAYS_IN_SITE};
 use crate::wire::http::HttpRequest;
 use crate::wire::methods::Takes;
 use crate::wire::msgpack::{Msg, SparseMap, owned};
@@ -35,6 +38,7 @@ pub(crate) use self::file::{owners_of_lone_checks, read_file, service_bodies};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;
+pub(crate) use self::prepared::read_query;
 pub(crate) use self::render::{ConsulRendering, meta_headers};
 pub(super) use self::render::{body, error};
 use self::routes::{Handler, ROWS};
@@ -57,6 +61,8 @@ pub(super) struct ConsulRequest<'a> {
     query: Query<'a>,
     /// Whether the body may be read.
     reads_body: bool,
+    /// The site that the request is for, unless that is known to be this one.
+    abroad: Option<String>,
 }
 
 /// Decides how to serve a request to the Consul listener.
@@ -65,8 +71,9 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
     let rest =
         percent_decode(rest, false).ok_or_else(|| refusal(400, "the path has an invalid escape or is not UTF-8"))?;
     let Some(found) = ROUTER.find(&request.method, (group, &*rest)) else { return Err(paths::not_served(request)) };
-    let mut ask = ConsulRequest { request, info, route: found.route, parts: &found.parts, query, reads_body };
-    ask.check_cluster()?;
+    let mut ask =
+        ConsulRequest { request, info, route: found.route, parts: &found.parts, query, reads_body, abroad: None };
+    ask.abroad = ask.check_cluster()?;
     ask.query.route = Some(found.route);
     if group == "acl" {
         ask.check_acl()?;
@@ -98,9 +105,13 @@ fn token_in<'a>(request: &'a HttpRequest, query: &'a Query<'_>) -> &'a str {
     query.non_empty("token").or_else(header).unwrap_or_else(|| bearer_token(request))
 }
 
+fn two_sites() -> Refusal {
+    refusal(400, "the request names two datacenters")
+}
+
 impl ConsulRequest<'_> {
-    /// Refuses a request for data that this cluster does not have.
-    fn check_cluster(&self) -> Result<(), Refusal> {
+    /// Refuses a request for data that no site has. Returns the value of [`ConsulRequest::abroad`].
+    fn check_cluster(&self) -> Result<Option<String>, Refusal> {
         if self.info.fronts_nomad && !self.route.at_nomad {
             return Err(refusal(501, "this relay's servers are Nomad's, which store no Consul keys or sessions"));
         }
@@ -114,12 +125,42 @@ impl ConsulRequest<'_> {
         // Go's client sends its datacenter with every request, also with those about the agent itself.
         let is_local = || self.route.pattern.starts_with("/v1/agent/");
         let is_named = |name: &str| matches!(name, "dc" | "datacenter") && self.route.takes(name) && !is_local();
-        self.query.pairs().filter(|it| is_named(it.0)).try_for_each(|(_, name)| self.require_own_datacenter(name))
+        let mut named =
+            self.query.pairs().filter(|it| is_named(it.0) && !it.1.is_empty()).map(|it| self.other_site(it.1));
+        let first = named.next().transpose()?;
+        named.try_for_each(|other| if Some(other?) == first { Ok(()) } else { Err(two_sites()) })?;
+        Ok(first.flatten())
     }
 
-    fn require_own_datacenter(&self, name: &str) -> Result<(), Refusal> {
-        let is_own = ["", &self.info.agent.datacenter, &self.info.region].contains(&name);
-        if is_own { Ok(()) } else { Err(refusal(500, "No path to datacenter")) }
+    /// Returns the site with this name, unless that is known to be this one.
+    fn other_site(&self, name: &str) -> Result<Option<String>, Refusal> {
+        match self.info.agent.sites.find(name) {
+            _ if name == &*self.info.region => Ok(None),
+            Named::Own => Ok(None),
+            Named::Linked(name) => Ok(Some(name.to_owned())),
+            Named::Undecided => Ok(Some(name.to_owned())),
+            Named::Nothing => Err(refusal(500, NO_PATH_TO_DATACENTER)),
+        }
+    }
+
+    /// Returns the region for a call whose body names a datacenter, or has an empty one.
+    fn region_with(&self, name: &str) -> Result<String, Refusal> {
+        let other = if name.is_empty() { self.abroad.clone() } else { self.other_site(name)? };
+        let is_named_twice = ["dc", "datacenter"].into_iter().any(|it| self.query.non_empty(it).is_some());
+        if is_named_twice && other != self.abroad {
+            return Err(two_sites());
+        }
+        Ok(other.unwrap_or_else(|| self.info.region.to_string()))
+    }
+
+    /// Returns the region that the request's call names. The servers know a site by it too.
+    fn region(&self) -> &str {
+        self.abroad.as_deref().unwrap_or(&self.info.region)
+    }
+
+    /// Returns the name of the site that the request is for.
+    fn site(&self) -> &str {
+        self.abroad.as_deref().unwrap_or(self.info.agent.datacenter())
     }
 
     /// Names the verbs of `pattern`, and refuses that of the request unless it asks for them.
@@ -146,6 +187,9 @@ impl ConsulRequest<'_> {
     fn status(&self) -> PlanResult {
         self.allows_stale()?;
         let agent = &self.info.agent;
+        if self.abroad.as_ref().is_some_and(|name| agent.sites.is_linked(name) || *name != agent.datacenter()) {
+            return Err(refusal(500, STAYS_IN_SITE));
+        }
         // The health checks of containers call these routes before there is a leader, and Consul answers at once.
         if agent.is_open && agent.lacks_servers && !agent.is_beside_server {
             return Err(refusal(500, "No known Consul servers"));
@@ -179,7 +223,7 @@ impl ConsulRequest<'_> {
     fn read_options(&self) -> Result<ReadOptions<'_>, Refusal> {
         let allow_stale = self.allows_stale()?;
         Ok(ReadOptions {
-            region: &self.info.region,
+            region: self.region(),
             auth_token: self.token(),
             allow_stale,
             min_query_index: self.index()?,
@@ -220,7 +264,7 @@ impl ConsulRequest<'_> {
     }
 
     fn write_as(&self, token: &str) -> WriteRequest {
-        WriteRequest { region: self.info.region.to_string(), auth_token: token.to_owned(), ..WriteRequest::default() }
+        WriteRequest { region: self.region().to_owned(), auth_token: token.to_owned(), ..WriteRequest::default() }
     }
 
     fn call<A: Msg>(&self, method: impl Served + Takes<A>, arguments: &A, kind: ConsulRendering) -> PlanResult {

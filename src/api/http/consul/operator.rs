@@ -64,7 +64,7 @@ impl ConsulRequest<'_> {
     pub(super) fn transfer_leader(&self) -> PlanResult {
         self.require_operator()?;
         self.sparse_call(methods::OperatorTransferLeadershipToPeer, ConsulRendering::Transferred, |map| {
-            map.text("Region", &*self.info.region).text("AuthToken", self.token());
+            map.text("Region", self.region()).text("AuthToken", self.token());
             map.text("ID", self.query.text("id")).flag(FOR_CONSUL, true);
         })
     }

@@ -64,12 +64,11 @@ fn feature_of(path: &str) -> Option<&'static str> {
     Some(match (words.next()?, words.next().unwrap_or_default()) {
         ("connect" | "config" | "discovery-chain", _)
         | ("agent" | "catalog" | "health", "connect" | "ingress" | "gateway-services") => "the service mesh",
-        ("query", _) => "prepared queries",
         ("event", _) => "events and exec",
         ("acl", _) => "legacy ACLs, OIDC logins, the list of templates, and replication",
         ("operator", "keyring") => "gossip",
         ("coordinate", _) => "network coordinates",
-        ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "other datacenters and clusters",
+        ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "cluster peering and network areas",
         ("namespace" | "namespaces" | "partition" | "partitions", _) => "Consul's namespaces and partitions",
         _ => return None,
     })

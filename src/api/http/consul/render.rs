@@ -7,8 +7,7 @@ use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, 
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::consul_acl::ConsulAclResponse;
 use crate::wire::body::kv::{
-    KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
-    KvWriteResponse,
+    KvEntry, KvReadResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse, KvWriteResponse,
 };
 use crate::wire::body::operator::OperatorHealthReply;
 use crate::wire::body::query::QueryMeta;
@@ -21,6 +20,7 @@ use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
 use crate::wire::msgpack::{Msg, Result};
+use crate::wire::patch::text_at;
 
 use super::operator;
 
@@ -45,6 +45,8 @@ pub enum ConsulRendering {
     Txn,
     /// The ID of a new session.
     SessionId,
+    /// The ID of a new prepared query.
+    QueryId,
     /// A list of sessions.
     Sessions,
     /// The constant `true`.
@@ -143,9 +145,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             let KvTxnReadResponse { results, errors, meta } = Msg::from_bytes(body)?;
             with_meta(txn(&results, &errors, Some((meta.last_contact, meta.known_leader))), &meta)
         }
-        ConsulRendering::SessionId => {
+        ConsulRendering::SessionId | ConsulRendering::QueryId => {
             let mut out = "{\"ID\":".to_owned();
-            push_json_string(&KvSessionCreateResponse::from_bytes(body)?.id, &mut out);
+            push_json_string(text_at(body, &["ID"]).unwrap_or_default(), &mut out);
             json(200, out + "}")
         }
         ConsulRendering::Sessions => {

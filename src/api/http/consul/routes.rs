@@ -60,6 +60,13 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET "/v1/session/node/*" [ALL READ] "filtered" Small, missing(NO_NODE) => |ask| ask.sessions_of_node();
     GET "/v1/session/list" [ALL READ] "filtered" Small => |ask| ask.list_sessions();
     PUT "/v1/session/destroy/*" [ALL] "session:write" Small, missing(NO_SESSION) => |ask| ask.destroy_session();
+    GET "/v1/query/:/execute" [ALL READ "limit" "!connect"] "filtered" Values, exact => |ask| ask.execute_query();
+    GET "/v1/query/:/explain" [ALL READ] "query:read" Values, exact => |ask| ask.read_queries(true);
+    GET "/v1/query/:" [ALL READ] "query:read" Values, exact => |ask| ask.read_queries(false);
+    PUT "/v1/query/:" [ALL] "query:write" Small, exact => |ask| ask.store_query();
+    DELETE "/v1/query/:" [ALL] "query:write" Small, exact => |ask| ask.delete_query();
+    GET "/v1/query" [ALL READ] "filtered" Values => |ask| ask.read_queries(false);
+    POST "/v1/query" [ALL] "query:write" Small => |ask| ask.store_query();
     PUT "/v1/txn" [ALL READ] "key:write" Values => |ask| ask.txn();
 
     PUT "/v1/agent/service/register" [LOCAL "replace-existing-checks"] "service:write" Registration

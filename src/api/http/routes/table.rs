@@ -171,6 +171,7 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route::PLAIN;
         size(Size::Value) => consul::write_key;
     GET "/v1/holdfast/consul/sessions" [READ] => |ask| ask.get(methods::KvSessionList, Rendering::List("Sessions"));
     DELETE "/v1/holdfast/consul/session/:" [WRITE] => consul::destroy_session;
+    GET "/v1/holdfast/sites" [READ] => |ask| ask.get(methods::SiteList, Rendering::Whole(MetaHeaders::Read));
     GET "/v1/holdfast/enrolments" [READ] => |ask| ask.get(methods::EnrolmentList, Rendering::List("Enrolments"));
     DELETE "/v1/holdfast/enrolment/:" [WRITE] => |ask| enrolments::revoke(ask, methods::EnrolmentRevoke);
     GET "/v1/holdfast/join-tokens" [READ] => |ask| ask.get(methods::JoinTokenList, Rendering::List("Tokens"));

@@ -5,6 +5,7 @@ use super::*;
 pub(super) const CALLS: &[Row] = &[
     ("GET /v1/holdfast/enrolments?stale", "", "Holdfast.EnrolmentList", r#"{"AllowStale":true}"#),
     ("DELETE /v1/holdfast/enrolment/e", "", "Holdfast.EnrolmentRevoke", r#"{"ID":"e"}"#),
+    ("GET /v1/holdfast/sites", "", "Holdfast.SiteList", "{}"),
     ("GET /v1/holdfast/join-tokens", "", "Holdfast.JoinTokenList", "{}"),
     ("DELETE /v1/holdfast/join-token/t", "", "Holdfast.JoinTokenRevoke", r#"{"ID":"t"}"#),
 ];

@@ -10,6 +10,7 @@ import { problems } from './problems.js';
 import { serviceSentence } from './services/health.js';
 import { seesAll, session } from './session.js';
 import { watchFailing, watchSilence } from './silence.js';
+import { linkTable } from './sites/links.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
@@ -40,9 +41,10 @@ export function overview({ root, signal }) {
 	const summary = h('p', { class: 'summary' });
 	const list = h('ul', { class: 'problems', 'aria-label': 'Problems' });
 	const view = table('Servers', ['Server', 'Role', 'Health', ['Lag', 'num'], ['Last contact', 'num'], ['Disk free', 'num wide'], ['Version', 'wide'], ['Stable for', 'num wide']]);
+	const sites = linkTable();
 	const own = h('div');
 	const activity = new Panel({ signal }, h('div', { class: 'plots' }, plots.map(one => one.el)));
-	const cluster = new Panel({ signal }, view.el);
+	const cluster = new Panel({ signal }, view.el, sites.el);
 	const itself = new Panel({ signal }, own);
 	const findings = new Panel({ signal }, list);
 	root.append(
@@ -119,6 +121,7 @@ export function overview({ root, signal }) {
 			drawServers(servers, now);
 			if (health !== undefined) cluster.loaded({ gaps: failures.health ? [`The health of the servers is unknown. ${failures.health.message}`] : [] });
 		} else if (health === null && known.seen === null) cluster.failed(failures.health ?? failures.seen);
+		sites.show((known.sites !== null && last.sites?.Links) || []);
 		if (reading) drawOwn(reading);
 	}
 
@@ -199,6 +202,7 @@ export function overview({ root, signal }) {
 	if (!relay?.FrontsNomad) poll('reports', '/v1/holdfast/health/servers', 2000);
 	// 429 says that not all is well.
 	poll('health', '/v1/operator/autopilot/health', 4000, { accept: [429], isWanted: mayAskLeader, onRefused: () => poll('leader', '/v1/status/leader', 4000) });
+	if (!relay?.FrontsNomad) poll('sites', '/v1/holdfast/sites', 4000, { isWanted: mayAskLeader });
 	// Any other token may see only some of the locks.
 	if (!relay && seesAll()) {
 		poll('waiters', `/v1/holdfast/locks?namespace=*&filter=${encodeURIComponent('Waiters != 0')}`, 4000, { isWanted: () => mayAskLeader() && !metrics.latest?.value('raft.leader') });

@@ -1,6 +1,7 @@
 // What is wrong now, in words, with the command that mends it. Pure: facts in, sentences out.
 
 import { serviceProblems } from './services/health.js';
+import { LINK_CONDITIONS, linkProblems } from './sites/links.js';
 import { count, plural, size, span } from './words.js';
 
 const DAY = 86400e3;
@@ -46,16 +47,19 @@ function checkProblems(nodes, isMany) {
 }
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ relay, own, reports, health, servers, members, reading, before, down, silent, failing, isMany, services, hasNamespaces, now }) {
+export function problems({ relay, own, reports, health, servers, members, reading, before, down, silent, failing, isMany, services, sites, hasNamespaces, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 	// The metrics are those of the process that serves the page.
 	const sayOwn = (level, ...texts) => say(level, ...texts.map(text => (relay
 		? text.replace(/(This|the) server\b/, `$1 ${relay.Agent ? 'agent' : 'relay'}`).replace('holdfastd', 'holdfast-relay').replace('doctor', 'doctor -c /etc/holdfast/relay.toml') : text)));
 
-	for (const one of faultsOf(own?.Conditions)) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
+	// A link that is not up is named once, and not for each server that reports it.
+	const ofLinks = linkProblems(sites?.Links ?? []);
+	const isUnsaid = one => !ofLinks.length || !LINK_CONDITIONS.includes(one.Name);
+	for (const one of faultsOf(own?.Conditions).filter(isUnsaid)) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
 	for (const { Name, Conditions } of reports) {
-		for (const one of faultsOf(Conditions)) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
+		for (const one of faultsOf(Conditions).filter(isUnsaid)) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
 	}
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');
@@ -93,6 +97,7 @@ export function problems({ relay, own, reports, health, servers, members, readin
 	}
 	const lostIds = new Set(lost.map(node => node.ID));
 	found.push(...checkProblems((failing ?? []).filter(node => !lostIds.has(node.ID)), isMany(failing)));
+	found.push(...ofLinks);
 	if (services) found.push(...serviceProblems(services, hasNamespaces));
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));
 }

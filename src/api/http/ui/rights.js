@@ -29,6 +29,7 @@ const RIGHTS = [
 	['GET', '/v1/holdfast/failing-node-checks', 'node:read'],
 	['GET', '/v1/agent/members', 'node:read'],
 	['GET', '/v1/agent/self', 'agent:read'],
+	['GET', '/v1/holdfast/sites', 'operator:read'],
 	['GET', '/v1/holdfast/top', 'operator:read'],
 	['GET', '/v1/operator/autopilot/', 'operator:read'],
 	['GET', '/v1/event/stream?topic=Node', 'node:read'],

@@ -104,6 +104,8 @@ impl Catalog<'_> {
     /// are equal. Other views depend on more than the state, and a follower's metadata changes all the time.
     pub(super) fn version(&self, meta: &QueryMeta) -> Option<[u64; 4]> {
         let is_of_state = matches!(self.view, view::SERVICE | view::SERVICE_HEALTH) && !self.names_servers();
+        // No index here follows the rules of a caller at another site.
+        self.access.acl.local()?;
         let (state, raft) = (self.state, &self.ctx.raft);
         // An index may have had other contents under another leader, if the cluster has lost entries since.
         let elected = raft.stable_since.filter(|_| is_of_state && self.ctx.is_leader && meta.known_leader)?;

@@ -24,14 +24,14 @@ const FOLLOWED_ADDRESSES_MAX: usize = 4096;
 
 /// An instance, a server or a node, as DNS answers with it.
 #[derive(Clone, Copy)]
-struct Found<'a> {
+pub(super) struct Found<'a> {
     /// An IP address, or else a host name.
     address: &'a str,
     is_host: bool,
     port: u16,
     weight: u16,
-    tags: &'a [Arc<str>],
-    is_unconfirmed: bool,
+    pub(super) tags: &'a [Arc<str>],
+    pub(super) is_unconfirmed: bool,
 }
 
 impl<'a> Found<'a> {
@@ -108,7 +108,7 @@ impl<'a> Catalog<'a> {
         }))
     }
 
-    fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
+    pub(super) fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
         let instances = self.services_named(name).flat_map(|service| self.state.instances_of(service));
         let servers = if name == SERVERS_SERVICE { self.servers() } else { Vec::new() };
         let servers = servers.into_iter().filter(|it| it.is_live_server()).filter_map(|it| Found::at(it.address()));
@@ -125,7 +125,12 @@ impl<'a> Catalog<'a> {
     }
 
     /// Encodes instances of which the unconfirmed ones come last. `pairs` are the metadata of a node.
-    fn endpoints_reply(&self, mut all: Vec<Found<'a>>, pairs: &[(&str, &str)], meta: &QueryMeta) -> HandlerResult {
+    pub(super) fn endpoints_reply(
+        &self,
+        mut all: Vec<Found<'a>>,
+        pairs: &[(&str, &str)],
+        meta: &QueryMeta,
+    ) -> HandlerResult {
         let bytes = |it: &Found<'_>| it.address.len() + it.tags.iter().map(|tag| tag.len()).sum::<usize>();
         ListLimit::new().check(all.iter().map(bytes).sum(), self.state, self.ctx)?;
         let hosts = self.hosts(all.iter().filter(|it| it.is_host));
@@ -196,7 +201,7 @@ impl<'a> Catalog<'a> {
         let subject = zone.subject_of_host(host)?;
         *rows += 1;
         let mut found: Vec<_> = match subject {
-            Subject::Apex | Subject::Branch => Vec::new(),
+            Subject::Apex | Subject::Branch | Subject::Query(_) => Vec::new(),
             Subject::Address(address) => {
                 return Some(FollowedHost { addresses: vec![address.to_string()], ..followed });
             }

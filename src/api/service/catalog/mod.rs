@@ -6,6 +6,7 @@ mod instance;
 mod json;
 mod machines;
 pub(crate) mod member;
+mod prepared;
 mod rows;
 
 use std::borrow::Cow;
@@ -16,6 +17,7 @@ use crate::api::Ctx;
 use crate::api::answer::query_meta;
 use crate::api::answer::{Call, HandlerError, HandlerResult, blocking_on_selection, coded};
 use crate::api::auth::access::{Authorization, consul_access};
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
@@ -23,7 +25,6 @@ use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::service::delete::misdirected;
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_registered_tags};
 use crate::state::State;
-use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
 use crate::state::table::SpanRows;
@@ -59,7 +60,7 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
     let stricter = (denies_by_default && ctx.consul_allows()).then(|| Ctx { denies_by_default, ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
     let (access, namespace) = (consul_access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
-    let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
+    let allowed = |allows: fn(&CallerAcl, &str, &str) -> bool| -> Vec<String> {
         let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);
         asked.filter(|name| allows(&access.acl, namespace, name)).cloned().collect()
     };
@@ -72,8 +73,8 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
         namespace: namespace.clone(),
         has_acls: ctx.server.acl_enabled,
         accessor: access.owner().to_string(),
-        readable: allowed(Acl::reads_consul_service),
-        writable: allowed(Acl::writes_consul_service),
+        readable: allowed(CallerAcl::reads_consul_service),
+        writable: allowed(CallerAcl::writes_consul_service),
         reads_node: node.map_or(access.acl.node_read(), |node| access.acl.reads_consul_node(&node.name)),
         writes_node: node.map_or(access.acl.node_write(), |node| access.acl.writes_consul_node(&node.name)),
         reads_agent: access.acl.reads_consul_agent(&id),
@@ -91,6 +92,7 @@ pub(in crate::api) fn permissions(request: &Call<'_, AgentService>, state: &Stat
 /// Holdfast.Catalog. Omits what the caller may not read, except that DNS must tell a denial from a missing service.
 pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, ctx: &Ctx) -> HandlerResult {
     let mut args = request.arguments()?;
+    let asked = matches!(&*args.view, view::QUERY | view::QUERY_ENDPOINTS).then(|| args.name.clone());
     args.name.make_ascii_lowercase();
     let (access, namespace) =
         (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
@@ -113,6 +115,9 @@ pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, c
     let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_filtered: false };
     let filter = page::filter(&args.query, ctx)?;
     let catalog = Catalog { args: &args, view, state, ctx, access: &access, namespace, filter, writer };
+    if let Some(asked) = asked {
+        return catalog.execute(request, &asked);
+    }
     let watched = catalog.watched();
     let changes = (catalog.index(&watched), |seen| catalog.has_changed(&watched, seen));
     let answer = |meta| catalog.answer(&dated(meta, request, ctx)?);
@@ -127,7 +132,7 @@ pub(in crate::api) fn read(request: &Call<'_, HoldfastCatalog>, state: &State, c
 }
 
 /// Whether the caller gets an answer about a name in lower case. Consul's policies may allow only the stored spelling.
-fn may_ask(acl: &Acl, view: &str, name: &str, state: &State, ctx: &Ctx) -> bool {
+fn may_ask(acl: &CallerAcl, view: &str, name: &str, state: &State, ctx: &Ctx) -> bool {
     let namespace = &ctx.server.consul_namespace;
     match view {
         view::ENDPOINTS => {
@@ -490,7 +495,7 @@ impl<'a> Catalog<'a> {
 }
 
 /// Replies with items between two brackets in the string `field`, unless they outgrow the memory for a list.
-pub(super) fn json_reply<T>(
+pub(in crate::api) fn json_reply<T>(
     (field, meta, version): (&str, &QueryMeta, Option<[u64; 4]>),
     brackets: [&str; 2],
     items: impl IntoIterator<Item = T>,

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use crate::api::auth::caller_acl::CallerAcl;
 use crate::api::service::checks::{CheckRow, consul_rows, node_rows, serf_row};
 use crate::state::State;
-use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::entry::kv::SERF_HEALTH;
@@ -80,7 +80,7 @@ pub(super) enum Row<'a> {
 pub(super) struct Writer<'a> {
     pub(super) state: &'a State,
     pub(super) datacenter: &'a str,
-    pub(super) acl: &'a Acl,
+    pub(super) acl: &'a CallerAcl,
     /// Whether the caller may read every node, and write every node. Otherwise Consul's policies may allow some.
     pub(super) reads_nodes: bool,
     pub(super) writes_nodes: bool,

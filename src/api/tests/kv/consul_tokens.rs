@@ -118,7 +118,7 @@ fn a_token_has_its_policies_only_at_consuls_methods_and_follows_their_changes() 
     let mut world = world_with_token();
     assert!(world.may_set(TEXT, "app/a") && !world.may_set(TEXT, "db/a") && !world.may_set("", "app/a"));
     let elsewhere = identify(TEXT, &world.state, &world.ctx).unwrap();
-    assert!(elsewhere.acl.policies.is_empty() && elsewhere.owner() == Owner::Token(ACCESSOR));
+    assert!(!elsewhere.acl.has_policies() && elsewhere.owner() == Owner::Token(ACCESSOR));
     assert_eq!(world.call_as(TEXT, "Holdfast.ConsulACLRead", &[]).error(), DENIED);
 
     assert!(world.may_set(ROOT, "db/a"));

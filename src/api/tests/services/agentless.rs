@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::api::http::{ConsulAgent, HttpInfo, Plan, plan, render};
+use crate::api::site::names::SiteNames;
 use crate::state::service::Instance;
 use crate::state::snapshot;
 use crate::wire::body::agentless::BatchRequest;
@@ -67,7 +68,8 @@ impl World {
 
 /// Describes a request over loopback to the Consul port of a server.
 pub(in crate::api::tests) fn consul_port() -> HttpInfo {
-    let agent = Arc::new(ConsulAgent { name: "golden".into(), datacenter: "dc1".into(), ..ConsulAgent::default() });
+    let sites = Arc::new(SiteNames::new("dc1", Some("dc1"), vec![]));
+    let agent = Arc::new(ConsulAgent { name: "golden".into(), sites, ..ConsulAgent::default() });
     HttpInfo { region: "global".into(), is_loopback: true, is_consul: true, agent, ..HttpInfo::default() }
 }
 

@@ -14,19 +14,21 @@ pub(super) enum Kind {
     Rule,
     Token,
     Key,
+    Query,
     Node,
     Service,
     Check,
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 9] = [
+    pub(super) const ALL: [Kind; 10] = [
         Kind::Policy,
         Kind::Role,
         Kind::Method,
         Kind::Rule,
         Kind::Token,
         Kind::Key,
+        Kind::Query,
         Kind::Node,
         Kind::Service,
         Kind::Check,
@@ -41,6 +43,7 @@ impl Kind {
             Kind::Rule => ("binding-rule", "binding-rules"),
             Kind::Token => ("token", "tokens"),
             Kind::Key => ("key", "keys"),
+            Kind::Query => ("prepared-query", "prepared-queries"),
             Kind::Node => ("node", "nodes"),
             Kind::Service => ("service", "services"),
             Kind::Check => ("check", "checks"),
@@ -117,6 +120,15 @@ impl<T> Change<T> {
     pub(super) fn difference(&self) -> u128 {
         self.new.as_ref().map_or(0, |new| new.0).wrapping_sub(self.old.map_or(0, |old| old.digest))
     }
+}
+
+/// Returns the sum that some changes have led to from `start`, given the objects as they are stored now. The servers may
+/// have refused one, or have stored it in another form.
+pub(super) fn sum_after<T>(start: u128, changes: &[Change<T>], stored: &Inventory) -> u128 {
+    let growth = |it: &Change<T>| {
+        stored.get(&it.name).map_or(0, |now| now.digest).wrapping_sub(it.old.map_or(0, |old| old.digest))
+    };
+    start.wrapping_add(sum_of(changes.iter().map(growth)))
 }
 
 /// The differences in one part of the state.

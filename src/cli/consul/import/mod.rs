@@ -1,4 +1,5 @@
-//! `holdfast consul import`: makes holdfast's keys, Consul tokens and external nodes equal to a running Consul's.
+//! `holdfast consul import`: makes holdfast's keys, Consul tokens, prepared queries and external nodes equal to a
+//! running Consul's.
 //!
 //! A run reads both clusters and compares them (`compare.rs`) before it writes anything. The record in the cluster
 //! (`record.rs`) tells whether holdfast has only what earlier runs have put there.
@@ -10,6 +11,7 @@ mod auth_source;
 mod compare;
 mod keys;
 mod nodes;
+mod queries;
 mod record;
 mod report;
 mod survey;
@@ -74,16 +76,19 @@ fn pass(
     let mut journal = Journal::read(run)?;
     let (table, acl) = acl::plan(run, source, target, report)?;
     let nodes = nodes::plan(run, report)?;
+    let queries = queries::plan(run, report)?;
     // The keys change most often, so they are read last.
     let (keys, has_no_keys) = keys::plan(run, target, report)?;
     report.count(&acl);
     report.count(&nodes);
+    report.count(&queries);
     report.count(&keys);
     let is_foreign = table.has_foreign_token(&acl, journal.acl_index());
     let found = [
         Found { is_foreign, is_absent: !source.has_acls, ..Found::of(&acl) },
         Found { is_absent: has_no_keys, ..Found::of(&keys) },
         Found::of(&nodes),
+        Found::of(&queries),
     ];
     // One option overrides all reasons, so a refusal names them all.
     let reasons = journal.begin(source, found).into_iter().chain(report.objection.map(str::to_owned));
@@ -111,7 +116,8 @@ fn pass(
     journal.save()?;
     let copied = acl::copy(run, table, acl, &mut journal, report).and_then(|()| {
         let is_complete = keys::copy(run, keys, &mut journal)?;
-        nodes::copy(run, nodes, &mut journal, report).map(|()| is_complete)
+        nodes::copy(run, nodes, &mut journal, report)?;
+        queries::copy(run, queries, &mut journal, report).map(|()| is_complete)
     });
     copied.inspect_err(|_| run.progress.suspend(|| log_line("the import is incomplete; running it again is safe")))
 }

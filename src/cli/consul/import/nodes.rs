@@ -23,7 +23,7 @@ use crate::wire::entry::check::{kind, printable, printable_output};
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::methods::{self};
 
-use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_of};
+use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_after, sum_of};
 use super::record::{Journal, Part};
 use super::report::Report;
 use super::{Fields, Run, changed_meanwhile, items, rejection, text};
@@ -245,12 +245,7 @@ fn copy_nodes(
         }
         run.progress.add(batch.len());
     }
-    // The servers may have stored an object in another form than the one that was announced.
-    let after = read()?;
-    let growth = |it: &Change<Contents>| {
-        after.get(&it.name).map_or(0, |now| now.digest).wrapping_sub(it.old.map_or(0, |old| old.digest))
-    };
-    Ok(start.wrapping_add(sum_of(changes.iter().map(growth))))
+    Ok(sum_after(start, changes, &read()?))
 }
 
 fn step_of(Change { name, old, new }: &Change<Contents>) -> CatalogStep {

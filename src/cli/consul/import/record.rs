@@ -19,6 +19,8 @@ use super::survey::Source;
 const PATH: &str = "holdfast/consul-import";
 const NAMESPACE: &str = "default";
 const FORMAT: &str = "1";
+/// The number of [`Part`]s.
+const PARTS: usize = 4;
 
 /// A part of the state that has a sum of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,18 +28,19 @@ pub(super) enum Part {
     Acl,
     Keys,
     Nodes,
+    Queries,
 }
 
 impl Part {
-    const ALL: [Part; 3] = [Part::Acl, Part::Keys, Part::Nodes];
+    const ALL: [Part; PARTS] = [Part::Acl, Part::Keys, Part::Nodes, Part::Queries];
 
     /// Returns the name of the part's item in the variable.
     fn item(self) -> &'static str {
-        ["acl", "keys", "nodes"][self as usize]
+        ["acl", "keys", "nodes", "queries"][self as usize]
     }
 
     pub(super) fn words(self) -> &'static str {
-        ["Consul tokens, roles or policies", "keys", "external nodes"][self as usize]
+        ["Consul tokens, roles or policies", "keys", "external nodes", "prepared queries"][self as usize]
     }
 }
 
@@ -66,7 +69,7 @@ struct Record {
     /// The raft IDs of its servers at the last run.
     servers: Vec<String>,
     /// For each part, the sums that it may have.
-    sums: [Vec<u128>; 3],
+    sums: [Vec<u128>; PARTS],
     /// The highest index of a token that an import has left.
     acl_index: u64,
 }
@@ -77,10 +80,12 @@ impl Record {
         let sums = |part: Part| -> Option<Vec<u128>> {
             items.get(part.item())?.split_whitespace().map(|sum| u128::from_str_radix(sum, 16).ok()).collect()
         };
+        // The imports of version 0.1.4 have left no prepared query.
+        let of_queries = if items.contains_key(Part::Queries.item()) { sums(Part::Queries)? } else { vec![0] };
         Some(Record {
             datacenter: items.get("datacenter")?.clone(),
             servers: items.get("servers")?.split_whitespace().map(str::to_owned).collect(),
-            sums: [sums(Part::Acl)?, sums(Part::Keys)?, sums(Part::Nodes)?],
+            sums: [sums(Part::Acl)?, sums(Part::Keys)?, sums(Part::Nodes)?, of_queries],
             acl_index: items.get("acl_index")?.parse().ok()?,
         })
     }
@@ -100,7 +105,7 @@ impl Record {
         last: Option<&Record>,
         datacenter: &str,
         servers: &[String],
-        found: [Found; 3],
+        found: [Found; PARTS],
     ) -> (Record, Option<String>) {
         let other = last.and_then(|last| last.other_source(datacenter, servers));
         let is_foreign = |part: Part| match (last, found[part as usize]) {
@@ -170,7 +175,7 @@ impl Journal {
     }
 
     /// Returns the reason why the run must be forced, if there is one. Writes nothing.
-    pub(super) fn begin(&mut self, source: &Source, found: [Found; 3]) -> Option<String> {
+    pub(super) fn begin(&mut self, source: &Source, found: [Found; PARTS]) -> Option<String> {
         let why;
         (self.next, why) = Record::begin(self.stored.as_ref(), &source.datacenter, &source.servers, found);
         why
@@ -219,17 +224,23 @@ mod tests {
 
     #[test]
     fn a_record_of_format_1_is_read_and_written_alike() {
-        let items: BTreeMap<String, String> = serde_json::from_str(FORMAT_1).unwrap();
+        let mut items: BTreeMap<String, String> = serde_json::from_str(FORMAT_1).unwrap();
         let record = Record::parse(&items).unwrap();
-        assert_eq!(record.sums, [vec![0], vec![10, Name::of(Kind::Key, "k").digest([&[0; 8][..], b"v"])], vec![]]);
+        assert_eq!(
+            record.sums,
+            [vec![0], vec![10, Name::of(Kind::Key, "k").digest([&[0; 8][..], b"v"])], vec![], vec![0]]
+        );
+        items.insert("queries".to_owned(), "0".to_owned());
         assert_eq!(record.to_items(), items);
+        assert_eq!(Record::parse(&items), Some(record));
         assert_eq!(Record::parse(&serde_json::from_str(&FORMAT_1.replace("\"1\"", "\"2\"")).unwrap()), None);
     }
 
     #[test]
     fn a_run_needs_force_unless_the_state_is_an_imports_own() {
-        let keys = |sum, destroys| [Found::default(), Found { sum, destroys, ..Found::default() }, Found::default()];
-        let (servers, sums) = (vec!["s1".to_owned()], [vec![0], vec![1, 2], vec![0]]);
+        let none = Found::default();
+        let keys = |sum, destroys| [none, Found { sum, destroys, ..none }, none, none];
+        let (servers, sums) = (vec!["s1".to_owned()], [vec![0], vec![1, 2], vec![0], vec![0]]);
         let interrupted = Record { datacenter: "dc1".to_owned(), servers: servers.clone(), sums, acl_index: 0 };
         let emptied = |destroys| keys(2, destroys).map(|found| Found { is_absent: true, ..found });
         for (last, datacenter, found, needs_force) in [

@@ -16,7 +16,8 @@ use super::{Fields, Run, items, text};
 const SESSIONS: &str = "Sessions and their locks do not move. Programs that write keys or hold locks must move \
                         together, or there would be two leaders: stop them all, import once more, and then switch \
                         their machines.";
-const DATACENTERS: &str = "Each datacenter needs a holdfast cluster and an import of its own.";
+const DATACENTERS: &str = "Each datacenter needs a holdfast cluster and an import of its own. Link the clusters with \
+                           \"holdfast site invite\" and \"holdfast site link\".";
 const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects the keys. Set acl.enabled on all of \
                        them, and import again.";
 const UNREPLICATED: &str = "This datacenter is not known to replicate tokens, so it may list only its local ones. Set \
@@ -31,8 +32,7 @@ const FROM_CLIENT: &str = "This agent is a client, which does not know the setti
 const UNREAD: &str = "Consul has refused this list, so the report may lack objects that are not copied. Import again.";
 
 /// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
-const FEATURES: [[&str; 4]; 5] = [
-    ["query", "prepared query", "Name", "holdfast has no prepared queries, so their names do not resolve."],
+const FEATURES: [[&str; 4]; 4] = [
     [
         "connect/intentions",
         "intention for",
@@ -202,7 +202,7 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
     if theirs != ours {
         report.advice.push(format!(
             "Consul's datacenter is {theirs:?}, and the servers' is {ours:?}. Set datacenter = {theirs:?} on all \
-             servers and agents. Otherwise, requests and DNS names with that datacenter fail."
+             servers. Otherwise, requests and DNS names with that datacenter fail."
         ));
     }
     let advice = match (source.has_acls, target.has_acls, source.allows_by_default) {
@@ -232,6 +232,17 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
     report.advice.push(advice.to_owned());
 }
 
+/// Returns a list, or `None` if Consul refuses it. Reports a refusal, unless Consul only lacks the feature.
+pub(super) fn optional_list(consul: &Consul, path: &str, report: &mut Report) -> Result<Option<Value>, Failure> {
+    let answer = consul.try_get(path)?.map_err(|Refusal { status, text }| {
+        // A version or an edition may lack the feature, and ACLs or the service mesh may be off.
+        if !matches!(status, 400 | 401 | 404 | 405 | 501) && !text.contains("must be enabled") {
+            report.omit(UNREAD, format_args!("/v1/{path}: status {status}: {text}"));
+        }
+    });
+    Ok(answer.ok())
+}
+
 /// Reports the sessions, and the features in use that holdfast lacks.
 pub(super) fn find_omissions(consul: &Consul, source: &Source, report: &mut Report) -> Result<(), Failure> {
     // The ID of a session lets its reader renew or end it.
@@ -245,13 +256,7 @@ pub(super) fn find_omissions(consul: &Consul, source: &Source, report: &mut Repo
         report.omit(UNREPLICATED, "the global tokens");
     }
     for [path, word, field, meaning] in FEATURES {
-        let list = consul.try_get(path)?.unwrap_or_else(|Refusal { status, text }| {
-            // A version or an edition may lack the feature, and ACLs or the service mesh may be off.
-            if !matches!(status, 400 | 401 | 404 | 405 | 501) && !text.contains("must be enabled") {
-                report.omit(UNREAD, format_args!("/v1/{path}: status {status}: {text}"));
-            }
-            Value::Null
-        });
+        let list = optional_list(consul, path, report)?.unwrap_or_default();
         let is_builtin = |item: &Value| matches!(path, "namespaces" | "partitions") && *item.field(field) == "default";
         for item in items(&list).iter().filter(|item| !is_builtin(item)) {
             report.omit(meaning, format_args!("{word} {:?}", text(item, field)));

@@ -71,6 +71,7 @@ impl Join<'_> {
             self.check_membership(&held, &issued)?;
         }
         held.record.servers = machine.servers_after_move(&held.record.servers, &self.plan, &[]);
+        self.plan.datacenter = self.datacenter(&held, &issued, self.args.machine.reset);
         self.is_token_ephemeral = issued.is_token_ephemeral;
         Ok(Some(held))
     }

@@ -8,7 +8,8 @@ use crate::base::host::Host;
 use crate::base::network::Network;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
-use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER, Lent};
+use crate::cli::enrolment::agent_settings::{AgentSettings, Lent};
+use crate::cli::enrolment::config_file::DEFAULT_DATACENTER;
 use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
@@ -180,8 +181,12 @@ impl TakeOver {
         if machine.is_edited() && zone.udp_answer_limit == CONSUL_UDP_ANSWER_LIMIT {
             zone.udp_answer_limit = plan.agent.zone.udp_answer_limit;
         }
+        // The default stands for the servers' datacenter, which an editor may have in the file already.
+        match consul.datacenter.as_deref().unwrap_or(DEFAULT_DATACENTER) {
+            DEFAULT_DATACENTER if machine.is_edited() => {}
+            name => name.clone_into(&mut plan.datacenter),
+        }
         plan.agent = AgentSettings {
-            datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone,
             switched_on: consul.switched_on.clone(),
             recursion: recursion(&consul.recursion, &plan.agent.recursion, machine.is_edited()),

@@ -5,6 +5,7 @@
 
 mod checks;
 mod comparison;
+mod datacenter;
 mod from_consul;
 mod handover;
 mod new_key;
@@ -19,7 +20,6 @@ use serde_json::json;
 
 use crate::base::secret::JOIN_TOKEN_PREFIX;
 use crate::base::service::zone::LINK_ADDRESS;
-use crate::base::size::SECRET_FILE_BYTES_MAX;
 use crate::base::suggest::shell_path;
 use crate::cli::args::JoinArgs;
 use crate::cli::input;
@@ -154,7 +154,8 @@ impl Join<'_> {
 
     /// Returns the plan with the ports that are free by now.
     fn plan_again(&self, region: &str) -> Result<Plan, Failure> {
-        Ok(Plan { agent: self.plan.agent.clone(), ..self.machine.plan(&self.args.machine, region)? })
+        let (datacenter, agent) = (self.plan.datacenter.clone(), self.plan.agent.clone());
+        Ok(Plan { datacenter, agent, ..self.machine.plan(&self.args.machine, region)? })
     }
 
     /// Whether `--name` differs from the name of an enrolment.
@@ -169,7 +170,8 @@ impl Join<'_> {
         // An agent that is reset under another name becomes another node, since it may be a copy of a running one.
         let is_new_node = is_reset && !machine.is_server && former.is_some_and(|former| self.renames(former));
         let new_node = is_new_node.then_some(machine.enrolment_dir.as_path());
-        let (held, secret) = self.enrol(self.token.as_ref().ok_or_else(needs_token)?, former, new_node)?;
+        let (held, issued, secret) = self.enrol(self.token.as_ref().ok_or_else(needs_token)?, former, new_node)?;
+        self.plan.datacenter = self.datacenter(&held, &issued, true);
         if machine.is_server {
             quorum::check_joined(machine, &held, &self.plan)?;
             machine.clear_data(&self.plan, is_reset)?;
@@ -274,19 +276,10 @@ impl Join<'_> {
 
 /// Reads a token that is given as such, or as a file.
 fn read_token(argument: &str) -> Result<JoinToken, Failure> {
-    let is_file =
-        argument == "-" || (!argument.trim_start().starts_with(JOIN_TOKEN_PREFIX) && Path::new(argument).exists());
-    if !is_file && !argument.trim_start().starts_with(JOIN_TOKEN_PREFIX) {
-        return Err(Failure::Usage(
-            "the argument is neither a join token, which begins with hfj1-, nor a file".to_owned(),
-        ));
-    }
-    let text = if is_file { input::text(Path::new(argument), SECRET_FILE_BYTES_MAX)? } else { argument.to_owned() };
-    // A file may have the whole line that `init` has printed.
-    let token = JoinToken::parse(text.split_at(text.find(JOIN_TOKEN_PREFIX).unwrap_or(0)).1)
-        .map_err(|why| Failure::Usage(why.to_owned()))?;
-    if is_file && token.grants_profile {
-        permissions::warn_if_exposed(Path::new(if argument == "-" { "/dev/stdin" } else { argument }));
+    let (text, file) = input::token(argument, "a join token", JOIN_TOKEN_PREFIX)?;
+    let token = JoinToken::parse(&text).map_err(|why| Failure::Usage(why.to_owned()))?;
+    if let Some(file) = file.filter(|_| token.grants_profile) {
+        permissions::warn_if_exposed(if argument == "-" { Path::new("/dev/stdin") } else { file });
     }
     Ok(token)
 }

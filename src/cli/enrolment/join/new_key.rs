@@ -21,7 +21,7 @@ use crate::edge::node::identity;
 use crate::edge::sys::entropy;
 use crate::server::io::RenewalErrorKind;
 use crate::wire::certificate::{new_key, sponsorship};
-use crate::wire::enrolment::{EnrolRequest, RenewRequest};
+use crate::wire::enrolment::{EnrolRequest, IssuedCertificate, RenewRequest};
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 use crate::wire::msgpack::Bytes;
@@ -79,14 +79,14 @@ impl Join<'_> {
         self.machine.as_user(|| [PENDING, identity::FILE].iter().try_for_each(|name| remove(&dir.join(name))))
     }
 
-    /// Enrols a new key. Returns its credentials, and for an agent the secret of its ACL token. `new_node` is the
-    /// directory for a new identity of an agent's node, if it is not to keep its own.
+    /// Enrols a new key. Returns its credentials, the reply with its certificate, and for an agent the secret of its
+    /// ACL token. `new_node` is the directory for a new identity of an agent's node, if it is not to keep its own.
     pub(super) fn enrol(
         &self,
         token: &JoinToken,
         former: Option<&Credentials>,
         new_node: Option<&Path>,
-    ) -> Result<(Credentials, Option<String>), Failure> {
+    ) -> Result<(Credentials, IssuedCertificate, Option<String>), Failure> {
         let (Join { machine, plan, .. }, pending) = (self, self.pending(token)?);
         let is_agent = token.role == EnrolledRole::Agent;
         let identity =
@@ -116,18 +116,16 @@ impl Join<'_> {
                 ));
             }
             administrators::report(&reply.ended_profiles);
-            client.renew(&mut new, RenewRequest::default())
+            client.fetch(&mut new, RenewRequest::default())
         });
-        if let Err(error) = result {
-            if error.kind == RenewalErrorKind::NotEnrolled {
-                machine.as_user(|| remove(&machine.enrolment_dir.join(PENDING)))?;
-            }
-            return Err(match explained(&error, NEW_TOKEN) {
-                Failure::Lost(text) => Failure::Lost(format!("{text}. If the token's servers are gone, {NEW_TOKEN}")),
-                failure => failure,
-            });
+        if result.as_ref().is_err_and(|error| error.kind == RenewalErrorKind::NotEnrolled) {
+            machine.as_user(|| remove(&machine.enrolment_dir.join(PENDING)))?;
         }
-        Ok((new, is_agent.then_some(pending.token)))
+        let issued = result.map_err(|error| match explained(&error, NEW_TOKEN) {
+            Failure::Lost(text) => Failure::Lost(format!("{text}. If the token's servers are gone, {NEW_TOKEN}")),
+            failure => failure,
+        })?;
+        Ok((new, issued, is_agent.then_some(pending.token)))
     }
 
     /// Enrols the profile of an agent's machine. `file` keeps its secrets until the caller has stored it.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::enrolment::agent_settings::{AgentSettings, LENT_KEYS, Lent};
+use crate::cli::enrolment::config_file::datacenter_setting;
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
 use crate::config::{Config, Overrides};
@@ -111,10 +112,12 @@ impl Machine {
         )))
     }
 
-    /// Whether an agent's configuration is to be written with other settings, which need a restart.
+    /// Whether the configuration is to be written with other settings, which need a restart.
     pub(in crate::cli::enrolment) fn has_other_settings(&self, plan: &Plan) -> bool {
-        let differs = |old: &Config| AgentSettings::of(old) != plan.agent;
-        !self.is_server && !self.is_edited && self.config.as_ref().is_some_and(differs)
+        let differs = |old: &Config| {
+            old.datacenter != plan.datacenter || (!self.is_server && AgentSettings::of(old) != plan.agent)
+        };
+        !self.is_edited && self.config.as_ref().is_some_and(differs)
     }
 
     pub(in crate::cli::enrolment) fn is_edited(&self) -> bool {
@@ -127,7 +130,9 @@ impl Machine {
         let (wanted, present) = (&plan.agent, AgentSettings::of(old));
         // An editor may have allowed more than Consul's files do.
         let allows_commands = wanted.allows_commands || present.allows_commands;
-        let mut missing = AgentSettings { allows_commands, ..wanted.clone() }.missing_in(&present);
+        let mut missing =
+            Vec::from_iter((old.datacenter != plan.datacenter).then(|| datacenter_setting(&plan.datacenter)));
+        missing.extend(AgentSettings { allows_commands, ..wanted.clone() }.missing_in(&present));
         if let Some(dir) = wanted.services_dir.as_ref().filter(|_| wanted.services_dir != present.services_dir) {
             missing.push(format!("node.services_dir = {}", quoted(&dir.to_string_lossy())));
         }

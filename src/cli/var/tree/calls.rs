@@ -18,7 +18,7 @@ use crate::wire::body::var::{
     TxnOp, TxnRequest, Variable, VariableMetadata, VariablesListResponse, VariablesReadRequest,
 };
 use crate::wire::class::client::display_text;
-use crate::wire::class::without_position;
+use crate::wire::class::{ErrorKind, without_position};
 use crate::wire::methods::{self, RpcMethod, Unary};
 use crate::wire::msgpack::Msg;
 use crate::wire_structs;
@@ -113,10 +113,14 @@ impl<'a> Calls<'a> {
         Ok(self.list(namespace, &tree.prefix, 1, "")?.meta.index)
     }
 
-    /// Returns the namespaces that the token may see and whose name begins with `prefix`.
-    pub(super) fn namespaces(&self, prefix: &str) -> Result<Vec<Namespace>, Failure> {
+    /// Returns the namespaces that the token may see and whose name begins with `prefix`, or `None` for another
+    /// site, whose namespaces can be neither read nor written.
+    pub(super) fn namespaces(&self, prefix: &str) -> Result<Option<Vec<Namespace>>, Failure> {
         let query = QueryOptions { prefix: prefix.to_owned(), ..self.context.fresh_query() };
-        Ok(self.invoke(methods::ListNamespaces, &GenericRequest { query })?.namespaces)
+        match self.invoke(methods::ListNamespaces, &GenericRequest { query }) {
+            Err(error) if error.kind() == ErrorKind::StaysInSite => Ok(None),
+            reply => Ok(Some(reply?.namespaces)),
+        }
     }
 
     /// Returns the names of the namespaces with variables, which can be in a namespace that was never created. Names

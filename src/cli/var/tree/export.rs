@@ -126,7 +126,7 @@ fn selects(namespace: &str, name: &str) -> bool {
 fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &ExportArgs) -> Result<Tree, Failure> {
     let calls = Calls::new(context);
     let tree = Tree { is_exact: args.exact, ..Tree::parse(&args.prefix, |prefix| calls.has_any(namespace, prefix))? };
-    let known = calls.namespaces(if namespace == ALL_NAMESPACES { "" } else { namespace })?;
+    let known = calls.namespaces(if namespace == ALL_NAMESPACES { "" } else { namespace })?.unwrap_or_default();
     known.iter().filter(|one| selects(namespace, &one.name)).for_each(|one| to.namespace(one));
     let query = QueryOptions { namespace: namespace.to_owned(), prefix: tree.prefix.clone(), ..context.fresh_query() };
     let is_streamed = export_stream::read(context, methods::VariablesExport, &query, |part| {
@@ -140,7 +140,7 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
     if is_streamed {
         return Ok(tree);
     }
-    // Nomad's servers give the variables only one by one.
+    // Nomad's servers and other sites give the variables only one by one.
     let index = || calls.index(namespace, &tree);
     let first_index = index()?;
     let mut names = match namespace {

@@ -81,8 +81,11 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     let (mut window, mut bytes) = (Vec::new(), 0);
     let written = each_record(&mut file, &args.file, |record| {
         match record {
-            Record::Namespace(_) if args.namespace.is_some() => {}
-            Record::Namespace(one) => import.namespace(one, &known)?,
+            Record::Namespace(one) => {
+                if let Some(known) = known.as_ref().filter(|_| args.namespace.is_none()) {
+                    import.namespace(one, known)?;
+                }
+            }
             Record::Variable(one) => {
                 bytes += one.items.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
                 window.push(VariableRecord { namespace: args.namespace.clone().unwrap_or(one.namespace), ..one });

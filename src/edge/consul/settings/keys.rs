@@ -200,11 +200,19 @@ impl Translator<'_> {
     }
 
     fn server_keys(&mut self, has_key: bool, had_key: bool) -> Result<(), String> {
-        let ConsulSettings { address, acls, process: Process { bind, ports, join, founders, .. }, .. } = self.consul;
+        let ConsulSettings { address, acls, process, .. } = self.consul;
+        let Process { bind, ports, join, wan_join, founders, .. } = process;
         let bind = bind.unwrap_or(if self.line.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }.into());
         self.set("listen.rpc", SocketAddr::new(bind, ports.server));
         if ports.gossip != JoinPorts::default().gossip {
             self.set("listen.join", SocketAddr::new(bind, ports.gossip));
+        }
+        if let Some(wan_join) = wan_join {
+            self.set("consul.wan", true);
+            self.set("consul.wan_join", list(wan_join));
+            if ports.wan != JoinPorts::default().wan {
+                self.set("listen.join_wan", SocketAddr::new(bind, ports.wan));
+            }
         }
         address.iter().for_each(|address| self.set("advertise.rpc", SocketAddr::new(*address, ports.server)));
         // Without its key, "file" admits only members.
@@ -232,7 +240,13 @@ impl Translator<'_> {
         }
         // A single server may name itself, or its clients, in a join list that all share.
         let has_tls = self.consul.members.level == Use::Required || self.sets_tls_rpc();
-        if acls.is_enabled && !has_key && !had_key && !has_tls && *founders != 1 {
+        let admits_none = acls.is_enabled && !has_key && !had_key && !has_tls;
+        if admits_none && wan_join.as_ref().is_some_and(|list| !list.is_empty()) {
+            let text =
+                "with ACLs, retry_join_wan links no site without the setting encrypt, or TLS with verify_incoming";
+            self.warnings.push(text.to_owned());
+        }
+        if admits_none && *founders != 1 {
             return Err(
                 "several servers with ACLs need the setting encrypt, or TLS with verify_incoming, or anybody could join as \
                  a server and read every token: give all of them one key from \"openssl rand -base64 32\""

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::read::Reader;
+use super::read::{Given, Reader};
 use super::table::Verdict;
 use crate::base::time::{format_duration, parse_go_duration};
 use crate::config::CONSUL_VALUE_BYTES_MAX;
@@ -15,6 +15,8 @@ use crate::edge::kubernetes::api_server::ApiServer;
 /// The text by which Consul tells a provider from an address.
 const PROVIDER: &str = "provider=";
 const OUTSIDE_POD: &str = "provider=k8s works only in a pod that has its service account's token";
+const NO_WAN: &str = "only a server links sites, and only with ports.serf_wan and without serf_wan_allowed_cidrs";
+const WAN_PROVIDER: &str = "name the other site's servers by address or by host name";
 /// The least value of `locks.min_ttl`.
 const TTL_MIN: Duration = Duration::from_secs(2);
 
@@ -29,6 +31,8 @@ pub(super) struct Process {
     pub(super) pod_queries: Vec<PodQuery>,
     /// Whether an entry of the list names a provider. It is lost unless it is among the selections.
     pub(super) names_provider: bool,
+    /// The addresses of other sites' servers; `None` if no site may link in that way.
+    pub(super) wan_join: Option<Vec<String>>,
     /// The number of servers that found the cluster; 0 if this process waits for one.
     pub(super) founders: u8,
     /// The key of `encrypt`, in hexadecimal.
@@ -53,9 +57,11 @@ fn log_filter(text: &str) -> Option<String> {
 impl Reader {
     pub(super) fn process(&mut self, is_server: bool) -> Process {
         let usual = JoinPorts::default();
+        let is_wan_off = self.get("ports.serf_wan").is_some_and(|given| given.text == "-1");
         let ports = JoinPorts {
             server: self.port("ports.server", usual.server),
             gossip: self.port("ports.serf_lan", usual.gossip),
+            wan: if is_wan_off { usual.wan } else { self.port("ports.serf_wan", usual.wan) },
         };
         let count =
             self.value("bootstrap_expect", "a number from 0 to 7", |text| text.parse().ok().filter(|it| *it <= 7));
@@ -67,6 +73,7 @@ impl Reader {
             ports,
             join,
             pod_queries,
+            wan_join: self.wan_list(ports, is_server && !is_wan_off),
             names_provider: self.all("retry_join").iter().any(|given| given.text.contains(PROVIDER)),
             founders: count.filter(|count| *count > 0).unwrap_or(is_alone.into()),
             gossip_key: self.value("encrypt", key, gossip_key::decode),
@@ -99,18 +106,33 @@ impl Reader {
                 }
                 continue;
             }
-            for word in self.evaluated(&given, Verdict::Refused).unwrap_or_default().split_whitespace() {
-                match ports.server_address(word) {
-                    Some(address) if found.contains(&address) => {}
-                    Some(address) => found.push(address),
-                    None => {
-                        let why = "must be a host name or an IP address, with or without a port";
-                        self.lose(&given, Verdict::Refused, why);
-                    }
+            self.add_addresses(&given, &mut found, |word| ports.server_address(word));
+        }
+        (found, queries)
+    }
+
+    fn wan_list(&mut self, ports: JoinPorts, is_on: bool) -> Option<Vec<String>> {
+        let (is_on, mut found) = (is_on && self.all("serf_wan_allowed_cidrs").is_empty(), Vec::new());
+        for given in self.all("retry_join_wan") {
+            match is_on {
+                false => self.lose(&given, Verdict::Lost, NO_WAN),
+                true if given.text.contains(PROVIDER) => self.lose(&given, Verdict::Lost, WAN_PROVIDER),
+                true => self.add_addresses(&given, &mut found, |word| ports.wan_address(word)),
+            }
+        }
+        is_on.then_some(found)
+    }
+
+    fn add_addresses(&mut self, given: &Given, found: &mut Vec<String>, address_of: impl Fn(&str) -> Option<String>) {
+        for word in self.evaluated(given, Verdict::Refused).unwrap_or_default().split_whitespace() {
+            match address_of(word) {
+                Some(address) if found.contains(&address) => {}
+                Some(address) => found.push(address),
+                None => {
+                    self.lose(given, Verdict::Refused, "must be a host name or an IP address, with or without a port");
                 }
             }
         }
-        (found, queries)
     }
 
     fn limits(&mut self) -> Vec<(&'static str, String)> {

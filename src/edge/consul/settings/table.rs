@@ -159,7 +159,8 @@ const NO_SUCH: Ruling = (Lost, "holdfast has no such setting");
 const NO_FEATURE: Ruling = (Unneeded, "holdfast has no such feature");
 const NO_GOSSIP: Ruling = (Unneeded, "there is no gossip");
 const NO_MESH: Ruling = (Lost, "the service mesh is not served");
-const NO_WAN: Ruling = (Lost, "other datacenters are not served");
+const LINK: Ruling = (Replaced, "\"holdfast site link\"");
+const NO_WAN_ADDRESS: Ruling = (Lost, "another site must reach the servers' and the nodes' own addresses");
 const NO_SEGMENTS: Ruling = (Lost, "partitions and segments are not served");
 const TUNES_PROTOCOLS: Ruling = (Unneeded, "the setting tunes Consul's own protocols");
 const TUNES_CONSUL: Ruling = (Unneeded, "the setting tunes Consul's own workings");
@@ -244,7 +245,8 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("serf_lan", Text, NO_GOSSIP).flags(&["serf-lan-bind"]),
     row("serf_lan_allowed_cidrs", List, CERTIFICATE).agent(NO_FILTER).flags(&["serf-lan-allowed-cidrs"]),
     row("serf_wan", Text, NO_GOSSIP).flags(&["serf-wan-bind"]),
-    row("serf_wan_allowed_cidrs", List, NO_GOSSIP).flags(&["serf-wan-allowed-cidrs"]),
+    row("serf_wan_allowed_cidrs", List, NO_GOSSIP).agent((Taken, "consul.wan, which it turns off"))
+        .flags(&["serf-wan-allowed-cidrs"]),
 
     // Listeners.
     row("client_addr", Text, LISTENERS).flags(&["client"]),
@@ -257,7 +259,7 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("ports.dns", Text, LISTENERS).flags(&["dns-port"]),
     row("ports.server", Text, JOIN_TOKEN).agent((Taken, "listen.rpc")).flags(&["server-port"]),
     row("ports.serf_lan", Text, NO_GOSSIP).agent((Taken, "listen.join")).flags(&["serf-lan-port"]),
-    row("ports.serf_wan", Text, NO_GOSSIP).flags(&["serf-wan-port"]),
+    row("ports.serf_wan", Text, NO_GOSSIP).agent((Taken, "listen.join_wan")).flags(&["serf-wan-port"]),
     row("ports.grpc", Text, (Changed, NO_MESH.1)).flags(&["grpc-port"]),
     row("ports.grpc_tls", Text, (Changed, NO_MESH.1)).flags(&["grpc-tls-port"]),
     row("ports.sidecar_*", Block, NO_FEATURE),
@@ -398,16 +400,17 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("xds", Block, NO_MESH),
     row("default_intention_policy", Text, NO_MESH),
     row("primary_datacenter", Text, (Unneeded, "a cluster has no primary datacenter")),
-    row("retry_join_wan", List, NO_WAN).older(&["start_join_wan"]).flags(&["retry-join-wan", "join-wan"]),
-    row("retry_interval_wan", Text, NO_WAN).flags(&["retry-interval-wan"]),
-    row("retry_max_wan", Text, NO_WAN).flags(&["retry-max-wan"]),
-    row("reconnect_timeout_wan", Text, NO_WAN),
-    row("advertise_addr_wan", Text, NO_WAN).flags(&["advertise-wan"]),
-    row("advertise_addr_wan_*", Block, NO_WAN),
-    row("translate_wan_addrs", Flag, NO_WAN),
-    row("primary_gateways", List, NO_WAN).flags(&["primary-gateway"]),
-    row("primary_gateways_interval", Text, NO_WAN),
-    row("peering", Block, NO_WAN),
+    row("retry_join_wan", List, LINK).agent((Taken, "consul.wan_join"))
+        .older(&["start_join_wan"]).flags(&["retry-join-wan", "join-wan"]),
+    row("retry_interval_wan", Text, ALWAYS_TRIES).flags(&["retry-interval-wan"]),
+    row("retry_max_wan", Text, ALWAYS_TRIES).flags(&["retry-max-wan"]),
+    row("reconnect_timeout_wan", Text, (Replaced, "\"holdfast site unlink\"")),
+    row("advertise_addr_wan", Text, NO_WAN_ADDRESS).flags(&["advertise-wan"]),
+    row("advertise_addr_wan_*", Block, NO_WAN_ADDRESS),
+    row("translate_wan_addrs", Flag, NO_WAN_ADDRESS),
+    row("primary_gateways", List, NO_MESH).flags(&["primary-gateway"]),
+    row("primary_gateways_interval", Text, NO_MESH),
+    row("peering", Block, (Lost, "peering is not served; link sites with \"holdfast site link\"")),
     row("partition", Text, NO_SEGMENTS).off(&["default"]),
     row("segment", Text, NO_SEGMENTS).flags(&["segment"]),
     row("segments", Block, NO_SEGMENTS),

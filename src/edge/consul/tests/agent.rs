@@ -126,13 +126,27 @@ fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
 }
 
 #[test]
+fn a_server_links_by_retry_join_wan_unless_its_settings_restrict_that() {
+    let linked = config("-dev -retry-join-wan a -join-wan b:8302 -join-wan c:9302", &[]);
+    assert!(linked.takes_wan && linked.listen_join_wan.is_none());
+    assert_eq!(linked.wan_join.iter().collect::<std::collections::BTreeSet<_>>().len(), 3);
+    assert!(["a:8300", "b:8300", "c:9302"].iter().all(|it| linked.wan_join.contains(&it.to_string())));
+    assert_eq!(config("-dev -serf-wan-port 9302", &[]).listen_join_wan.map(|it| it.port()), Some(9302));
+    for text in ["ports { serf_wan = -1 }", r#"serf_wan_allowed_cidrs = ["10.0.0.0/8"]"#] {
+        let flags = "-dev -retry-join-wan a";
+        assert!(!config(flags, &[text]).takes_wan, "{text}");
+        assert!(read(flags, &[text]).unwrap().warnings.concat().contains("only a server links sites"), "{text}");
+    }
+}
+
+#[test]
 fn a_lost_setting_is_named_once_and_an_unneeded_one_never() {
     let text = "watches = [{ type = \"a\" }, { key = \"b\" }] verify_incoming = false connect { enabled = false }
                 performance { raft_multiplier = 1 } acl { enable_token_persistence = true }";
     let warnings =
-        read("-dev -disable-host-node-id -rejoin -retry-join-wan a -retry-join-wan b", &[text]).unwrap().warnings;
+        read("-dev -disable-host-node-id -rejoin -primary-gateway a -primary-gateway b", &[text]).unwrap().warnings;
     assert!(
-        matches!(&warnings[..], [wan, watches] if wan.contains("join-wan") && watches.contains("watches")),
+        matches!(&warnings[..], [wan, watches] if wan.contains("primary-gateway") && watches.contains("watches")),
         "{warnings:?}"
     );
 }

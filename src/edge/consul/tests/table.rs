@@ -41,6 +41,7 @@ fn sample(row: &Setting) -> (&'static str, String) {
         "addresses.https" => ("10.0.0.9", https("")),
         "server" | "ui_config.enabled" | "skip_leave_on_interrupt" => ("true", String::new()),
         "bootstrap" | "bootstrap_expect" | "ports.server" | "ports.serf_lan" => ("1", "server = true".to_owned()),
+        "retry_join_wan" | "serf_wan_allowed_cidrs" | "ports.serf_wan" => ("9", "server = true".to_owned()),
         "leave_on_terminate" => ("true", "server = true".to_owned()),
         "acl.default_policy" => ("deny", setting("acl.enabled", "true") + " retry_join = \"a\""),
         "acl.enabled" | "acl_datacenter" => ("true", "retry_join = \"a\"".to_owned()),

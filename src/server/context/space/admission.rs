@@ -9,6 +9,7 @@ use crate::state::weight::Weight;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::service::InstanceSpec;
+use crate::wire::entry::site::LinkStage;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
@@ -63,7 +64,13 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::JoinTokenRevoke { .. }
         | Command::EnrolmentRevoke { .. }
         | Command::AuthoritiesRetire
+        | Command::SitesEnd
+        | Command::SiteGrant { .. }
+        | Command::QueryDelete { .. }
         | Command::RootKeyDelete { .. } => Shortage::Exhausted,
+        Command::SitesChange { change } if change.stored.iter().all(|link| link.stage == LinkStage::Ended) => {
+            Shortage::Exhausted
+        }
         Command::MachinesGrant { grant, .. } if grant.policies.is_empty() && grant.roles.is_empty() => {
             Shortage::Exhausted
         }

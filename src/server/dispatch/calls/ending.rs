@@ -33,6 +33,9 @@ impl Server {
         parked: Option<&Query>,
         answer: Answer<'_>,
     ) -> Next {
+        if let Some(next) = self.forwarding.on_site_answer(context!(self, now), id, answer) {
+            return next;
+        }
         if let Some(next) = self.ask_origin(now, id, answer) {
             return next;
         }

@@ -38,6 +38,10 @@ impl Server {
     }
 
     pub(super) fn on_relay_event(&mut self, now: Instant, event: RelayEvent) {
+        if let Some((name, linked)) = self.relay.as_mut().and_then(|relay| relay.discovery.sites.take()) {
+            // Nomad's servers name no datacenter.
+            self.set_site_names(&if name.is_empty() { self.settings.datacenter.clone() } else { name }, linked);
+        }
         let Some(relay) = &mut self.relay else { return };
         match event {
             RelayEvent::ServersChanged => {

@@ -153,6 +153,8 @@ fn arguments(method: &str, token: &str) -> Vec<u8> {
         ("RoleID", text("x")),
         ("RoleName", text("x")),
         ("ACLRoleIDs", list(&[text("x")])),
+        ("Action", text("create")),
+        ("Query", map(&[("Name", text("x"))])),
         ("Eligibility", text("ineligible")),
         ("Topics", map(&[("Node", list(&[text("*")]))])),
     ];

@@ -113,6 +113,11 @@ fn host_settings(settings: &Settings) -> HostSettings {
 }
 
 impl NodeAgent {
+    /// Gives the agent the name by which this process calls its site.
+    pub(in crate::server) fn follow_site(&mut self, settings: &Settings) {
+        self.agent.iter_mut().for_each(|agent| agent.site.clone_from(&settings.sites.shown));
+    }
+
     pub(in crate::server) fn new(now: Instant, wall: WallTime, settings: &Settings) -> NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
         let checks = Checks::resume(now, wall, &settings.registrations);
@@ -421,6 +426,7 @@ impl NodeAgent {
         self.give_up(cx, links, Channel::Leave);
         let checks = std::mem::take(&mut self.idle_checks);
         self.agent = Some(Agent::new(cx.now, host_settings(cx.settings), setup, checks));
+        self.follow_site(cx.settings);
     }
 
     /// Tells the servers that the relay is shutting down, since a drain that times out leaves no time for that.

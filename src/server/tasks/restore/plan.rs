@@ -183,7 +183,7 @@ impl Plan {
 
     /// Returns the harm that the restore, which has led to `state`, may have done.
     pub(super) fn warnings(&self, state: &State) -> Vec<String> {
-        self.warnings.iter().cloned().chain(left_out(&self.tokens, state)).collect()
+        self.warnings.iter().cloned().chain(left_out(&self.tokens, state)).chain(state.links_off_notice()).collect()
     }
 }
 

@@ -31,7 +31,8 @@ impl ConsulRules {
             "service" => Some(Resource::Service),
             "node" => Some(Resource::Node),
             "agent" => Some(Resource::Agent),
-            "event" | "query" => None,
+            "query" => Some(Resource::Query),
+            "event" => None,
             "acl" | "keyring" | "mesh" | "operator" | "peering" if !is_prefix => return self.read_word(&kind, item),
             _ => {
                 self.ignore(|| item.keys.iter().take(2).map(|key| clipped(key)).collect::<Vec<_>>().join(" "));

@@ -291,7 +291,11 @@ impl ConsulTables {
     /// Returns the rules that apply to a token at a server in the datacenter `own`. Returns `None` if one of its
     /// policies cannot be read, since that one may deny what the others or the default allow.
     pub(crate) fn grant(&self, token: &TokenRow, own: &str) -> Option<Vec<Arc<ConsulRules>>> {
-        let here = self.datacenter(own);
+        self.grant_in(token, self.datacenter(own))
+    }
+
+    /// Like [`ConsulTables::grant`], for the datacenter with exactly this name.
+    pub(crate) fn grant_in(&self, token: &TokenRow, here: &str) -> Option<Vec<Arc<ConsulRules>>> {
         let applies = |datacenters: &[String]| datacenters.is_empty() || datacenters.iter().any(|name| name == here);
         let policies = self.effective_policy_ids(&token.body).into_iter().filter_map(|id| self.policy(id));
         let policies = policies.filter(|policy| applies(&policy.body.datacenters)).map(|policy| policy.rules.clone());

@@ -127,6 +127,16 @@ impl Acl {
         self.consul_allows(|it| it.decide(Resource::Node, name, Need::Write), || self.has_own_policies())
     }
 
+    /// Whether the prepared queries with this name may be read.
+    pub(crate) fn reads_query(&self, name: &str) -> bool {
+        self.operator_read() || self.consul_allows_on(Resource::Query, name, Need::Read, |policy| policy.operator)
+    }
+
+    /// Whether the prepared queries with this name may be changed.
+    pub(crate) fn writes_query(&self, name: &str) -> bool {
+        self.operator_write() || self.consul_allows_on(Resource::Query, name, Need::Write, |policy| policy.operator)
+    }
+
     /// Whether the raft configuration may be read, which holdfast's own policies never allow.
     pub(crate) fn reads_consul_raft(&self) -> bool {
         let is_denied = || self.level(|policy| policy.operator) == Level::Deny;

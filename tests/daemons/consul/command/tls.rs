@@ -104,6 +104,23 @@ fn a_server_needs_the_certificate_of_its_datacenter_and_the_key() {
 }
 
 #[test]
+fn a_site_needs_the_certificate_of_a_server_of_its_own_datacenter() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let secret =
+        |authority: &Authority, site| Secret::of(authority, &authority.issue(&format!("server.{site}.consul"), 1));
+    let own = secret(&authority, "dc1");
+    let first = own.start(&["-server", "-bootstrap", STRICT]);
+    let wan = format!("-retry-join-wan={}", first.daemon.rpc);
+    let (of_stranger, of_second) = (secret(&stranger, "dc3"), secret(&authority, "dc2"));
+    of_stranger.start(&["-server", "-bootstrap", "-datacenter=dc3", STRICT, &wan]).daemon.log.until("has no link");
+    Container::at(own_address(), &["-dev", "-datacenter=dc4", &wan]).daemon.log.until("has no link");
+    let second = of_second.start(&["-server", "-bootstrap", "-datacenter=dc2", STRICT, &wan]);
+    sites::until_linked(&first, "dc2");
+    sites::until_linked(&second, "dc1");
+    assert_eq!(first.consul().get("catalog/datacenters").json(), json!(["dc1", "dc2"]));
+}
+
+#[test]
 fn a_client_without_a_certificate_needs_a_token_for_its_node() {
     let authority = Authority::new();
     let secret = Secret::of(&authority, &authority.issue(SERVER, 1));

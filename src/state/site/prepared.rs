@@ -1,0 +1,133 @@
+//! The table of Consul's prepared queries.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use crate::base::id::Index;
+use crate::state::section::{Section, tag};
+use crate::state::table::{EntryPosition, Table};
+use crate::state::watch::WatchKey;
+use crate::state::{Applied, State, refused};
+use crate::wire::entry::CommandTag;
+use crate::wire::entry::prepared::PreparedQuery;
+use crate::wire::msgpack::Msg;
+
+/// Maximum number of queries with a name or a template, and of the others, which need no permission on queries. Other
+/// values need a new command.
+const NAMED_MAX: usize = 8_192;
+const UNNAMED_MAX: usize = 1_024;
+/// Memory of a query of the largest size, in bytes.
+const QUERY_WEIGHT: usize = 4_096;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::state) struct Queries {
+    /// The queries by ID.
+    rows: Table<PreparedQuery>,
+    /// The IDs by [`PreparedQuery::guarded_name`] in lower case.
+    ids: OrdMap<String, Arc<str>>,
+}
+
+impl PreparedQuery {
+    /// Returns the name by which the query is found and by which policies cover it. Only a template's may be empty.
+    pub(crate) fn guarded_name(&self) -> Option<&str> {
+        (self.is_template || !self.name.is_empty()).then_some(&self.name)
+    }
+}
+
+impl Queries {
+    /// Returns a bound on the memory of the queries, in bytes.
+    pub(in crate::state) fn weight(&self) -> usize {
+        self.rows.len() * QUERY_WEIGHT
+    }
+
+    /// Applies `QuerySet`.
+    pub(in crate::state) fn set(&mut self, at: EntryPosition, query: &PreparedQuery, replaces: u64) -> Applied {
+        let old = self.rows.row(&query.id).cloned();
+        if old.as_ref().map_or(0, |old| old.modify_index) != replaces {
+            return refused("the prepared query has been changed meanwhile; try again");
+        }
+        let name = query.guarded_name().map(str::to_ascii_lowercase);
+        let is_taken = |name: &String| self.ids.get(name).is_some_and(|id| **id != query.id);
+        if name.as_ref().is_some_and(|name| is_taken(name) || self.rows.row(name).is_some()) {
+            return refused(format!("name '{}' aliases an existing query name", query.name));
+        }
+        let (count, most) =
+            if name.is_some() { (self.ids.len(), NAMED_MAX) } else { (self.rows.len() - self.ids.len(), UNNAMED_MAX) };
+        if count >= most && old.as_ref().is_none_or(|old| old.guarded_name().is_some() != name.is_some()) {
+            return refused(format!("there are {most} such prepared queries already; delete some"));
+        }
+        let create_index = old.map_or(at.index.0, |old| old.create_index);
+        self.delete(at, &query.id);
+        self.put(at.index, PreparedQuery { create_index, modify_index: at.index.0, ..query.clone() });
+        Applied::touching(WatchKey::queries())
+    }
+
+    /// Applies `QueryDelete`.
+    pub(in crate::state) fn delete(&mut self, at: EntryPosition, id: &str) -> Applied {
+        let Some(old) = self.rows.remove(at.index, id) else { return Applied::default() };
+        old.guarded_name().and_then(|name| self.ids.remove(&name.to_ascii_lowercase()));
+        Applied::touching(WatchKey::queries())
+    }
+
+    fn put(&mut self, index: Index, query: PreparedQuery) {
+        let id: Arc<str> = query.id.as_str().into();
+        query.guarded_name().and_then(|name| self.ids.insert(name.to_ascii_lowercase(), Arc::clone(&id)));
+        self.rows.put(index, id, Arc::new(query));
+    }
+}
+
+impl State {
+    pub(crate) fn prepared_query(&self, id: &str) -> Option<&PreparedQuery> {
+        self.queries.rows.row(id).map(Arc::as_ref)
+    }
+
+    /// Returns the query with this name in lower case, or else the template with the longest prefix of it.
+    pub(crate) fn prepared_query_for(&self, name: &str) -> Option<&PreparedQuery> {
+        (0..=name.len()).rev().find_map(|end| {
+            let query = self.prepared_query(self.queries.ids.get(name.get(..end)?)?)?;
+            (query.is_template || end == name.len()).then_some(query)
+        })
+    }
+
+    /// Returns the queries in the order of their IDs.
+    pub(crate) fn prepared_queries(&self) -> impl Iterator<Item = &PreparedQuery> {
+        self.queries.rows.rows().map(Arc::as_ref)
+    }
+
+    /// Returns the index of the last change to a query, or 0 if there was none.
+    pub(crate) fn queries_index(&self) -> Index {
+        self.queries.rows.index()
+    }
+}
+
+pub(in crate::state) const SECTION: Section = Section {
+    tag: tag::PREPARED_QUERIES,
+    name: "prepared queries",
+    introduced_with: Some(CommandTag::QueryDelete),
+    index: State::queries_index,
+    rows: |state| Box::new(state.queries.rows.rows().map(|query| query.to_bytes())),
+    restore_row: |state, d| {
+        let disorder = d.error("prepared queries are out of order");
+        let query = PreparedQuery::decode(d)?;
+        if state.queries.rows.last().is_some_and(|(last, _)| **last >= *query.id) {
+            return Err(disorder);
+        }
+        state.queries.put(Index(0), query);
+        Ok(())
+    },
+    restore_index: |state, index| state.queries.rows.touch(index),
+    reconcile: |restored, current, restore| {
+        restored.queries.rows.mark_restored(&current.queries.rows, restore, |row| &mut row.modify_index);
+    },
+    on_restore: |restored, current, index| {
+        if current.queries_index() != Index(0) {
+            restored.queries.rows.touch(index);
+        }
+    },
+    lower_indexes: |state, most| {
+        state.queries.rows.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
+    },
+    listed_rows: |state| state.queries.rows.len(),
+    nomad_rows: None,
+};

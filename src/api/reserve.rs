@@ -14,6 +14,8 @@ use crate::wire::entry::Command;
 
 use super::Ctx;
 use super::auth::access::{Authorization, Identity, identify};
+use super::auth::owner::Owner;
+use super::auth::site::{label_of, link_of};
 use super::outcome::Finish;
 
 /// The most that a small write adds, in bytes.
@@ -220,6 +222,10 @@ pub(crate) enum Writer {
 
 impl Writer {
     pub(crate) fn of(auth_token: &str, state: &State, ctx: &Ctx) -> Writer {
+        // The rules that another site sends may be long.
+        if let Some((row, _)) = link_of(auth_token, state) {
+            return Writer::Other(Owner::Token(&label_of(&row.link)).to_string().into());
+        }
         identify(auth_token, state, ctx).as_ref().map_or_else(|_| Writer::stranger(), Writer::with)
     }
 
@@ -228,7 +234,7 @@ impl Writer {
             Identity::AclsOff => Writer::Anybody,
             // A stranger may have any number of nodes.
             Identity::Anonymous | Identity::Node(_) => Writer::stranger(),
-            _ if access.acl.management => Writer::Administrator,
+            _ if access.acl.management && access.acl.local().is_some() => Writer::Administrator,
             _ => Writer::Other(access.owner().to_string().into()),
         }
     }

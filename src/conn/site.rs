@@ -31,7 +31,7 @@ use super::{Conn, Event, Limits};
 const PRIVATE_KEY_START: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const PUBLIC_KEY_START: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 /// Maximum size of a request from a site without a link, and the number of its streams.
-const GUEST_BYTES_MAX: usize = 32 * 1024;
+pub(crate) const GUEST_BYTES_MAX: usize = 32 * 1024;
 const GUEST_STREAMS_MAX: usize = 4;
 
 /// The TLS settings of a site that has a key.

@@ -4,6 +4,8 @@ use crate::wire::class::{Class, split_status};
 
 /// Error text by which clients recognize a plain write with an unknown outcome. The HTTP API answers it with 504.
 pub(crate) const LOST_AFTER_SENT: &str = "outcome unknown: the leader was lost after the write was sent";
+/// The same for a write to a linked site.
+pub(crate) const SITE_LOST_AFTER_SENT: &str = "outcome unknown: the other site was lost after the write was sent";
 
 /// Prefix added to another server's error, once for each hop (R1.77).
 const PREFIX: &str = "rpc error: ";

@@ -196,6 +196,7 @@ impl Server {
                 (None, Some(_)) => settings.advertise_http.clone(),
             },
             max_value_bytes: settings.consul_max_value_bytes,
+            lacks_certificate: settings.tls.lacks_certificate(),
             is_beside_server: settings.own_server.is_some(),
             is_open: settings.is_open,
             token_only_for_https: settings.token_only_for_https,

@@ -47,6 +47,8 @@ var allowed = []struct {
 		"agent/self needs no token, nor do reloads and metrics over loopback."},
 	{re(`headers\.X-Consul-Results-Filtered-By-ACLs$|^txn \.ResultsFilteredByACLs$`), nil,
 		"No answer reveals that there is something which its caller may not see."},
+	{re(`^query\S* \.(Index|KnownLeader|LastContact|ConsistencyLevel|Backend|NotModified|ResultsFilteredByACLs)$`), nil,
+		"The answer about a prepared query does not repeat its headers."},
 	{re(`\.(Output|Notes|Name|\w*Address(es)?)$`), isShortenedForm,
 		"The long texts of a check are cut, and an IP address takes its usual form."},
 	{re(`\.Type$`), func(d difference) bool { return d.want == "" },

@@ -26,7 +26,7 @@ macro_rules! both {
     ($($name:ident($($argument:ident: $kind:ty),*);)*) => {$(
         #[inline]
         pub(in crate::api) fn $name(&self, $($argument: $kind),*) -> bool {
-            self.own.$name($($argument),*) && self.grant.as_ref().is_none_or(|grant| grant.$name($($argument),*))
+            self.grant.as_ref().is_none_or(|grant| grant.$name($($argument),*)) && self.own.$name($($argument),*)
         }
     )*};
 }

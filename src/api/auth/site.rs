@@ -29,6 +29,8 @@ use super::identity::{base64url, from_base64url};
 const START: &str = "\u{1}site ";
 /// Maximum size of a caller's encoded rules, in bytes.
 pub(crate) const RULES_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of a caller's policies, each of which is parsed for each call.
+const POLICIES_MAX: usize = 256;
 /// What stands in place of the rules if the server has verified the proofs of `retry_join_wan`.
 pub(crate) const ADMITTED: &str = "admitted";
 
@@ -86,6 +88,7 @@ pub(super) fn identify_site(token: &str, state: &State, ctx: &Ctx) -> Result<Aut
     let bytes = from_base64url(rules).filter(|bytes| bytes.len() <= RULES_BYTES_MAX).ok_or(AuthError::NotFound)?;
     let rules = CallerRules::decode(&mut Decoder::new(&bytes).within_own_size()).map_err(|_| AuthError::NotFound)?;
     let own = match rules.is_management {
+        _ if rules.policies.len() > POLICIES_MAX => return Err(AuthError::NotFound),
         true => Acl::everything(),
         false => Acl::of(rules.policies.iter().map(|text| Arc::new(Rules::parse_stored(text))).collect()),
     };
@@ -131,10 +134,10 @@ pub(crate) fn rules_for(
         consul: of_consul.as_deref().map(ConsulRules::to_wire).unwrap_or_default(),
         allows_by_default: of_consul.is_some() && ctx.consul_allows(),
         is_consul_token: access.has_consul_token(state),
-    }
-    .to_bytes();
-    if rules.len() > RULES_BYTES_MAX {
-        let why = format_args!("the token's policies have over {RULES_BYTES_MAX} bytes, too many to cross a link");
+    };
+    let (count, rules) = (rules.policies.len(), rules.to_bytes());
+    if count > POLICIES_MAX || rules.len() > RULES_BYTES_MAX {
+        let why = format_args!("at most {POLICIES_MAX} policies of {RULES_BYTES_MAX} bytes in all can cross a link");
         return Err((ErrorKind::Other, with_status(400, why)));
     }
     Ok(base64url(&rules))

@@ -50,6 +50,8 @@ pub(crate) struct TokenOrders {
     pub(crate) dns: Option<Token>,
     /// The token for the services of Consul's files.
     pub(crate) files: Option<Token>,
+    /// The token that a client without a certificate shows to the servers.
+    pub(crate) agent: Option<Token>,
 }
 
 impl TokenOrders {
@@ -59,6 +61,7 @@ impl TokenOrders {
             default: self.default.or(earlier.default),
             dns: self.dns.or(earlier.dns),
             files: self.files.or(earlier.files),
+            agent: self.agent.or(earlier.agent),
         }
     }
 }

@@ -23,13 +23,14 @@ pub(crate) const NO_LINK: &str = "it has no link to this site, or its link is of
 pub(super) const USED_UP: &str = "the invitation has been used, or has expired; make a new one";
 
 /// Holdfast.SitePing.
-pub(in crate::api) fn ping(request: &Call<'_, SitePing>, state: &State, _: &Ctx) -> HandlerResult {
+pub(in crate::api) fn ping(request: &Call<'_, SitePing>, state: &State, ctx: &Ctx) -> HandlerResult {
     let token = request.arguments()?.query.auth_token;
     vouched_parts(&token, state).ok_or(DENIED)?;
     let is_wan = |link: &SiteLink| link.is_wan && link.stage == LinkStage::Linked;
     let caller = link_of(&token, state).map(|(row, _)| &row.link).filter(|link| is_wan(link));
     let others = state.site_links().filter(|link| is_wan(link) && caller.is_some_and(|it| it.key != link.key));
-    Ok(request.reply(&SitePong { others: others.flat_map(|link| link.servers.iter().take(2).cloned()).collect() }))
+    let others = others.flat_map(|link| link.servers.iter().take(2).cloned()).collect();
+    Ok(request.reply(&SitePong { others, lacks_leader: !ctx.known_leader }))
 }
 
 /// Holdfast.SiteHello.
@@ -138,10 +139,6 @@ impl<'a> Greeting<'a> {
         let next = self.described(link.clone())?;
         if (SiteLink { greeted_at: link.greeted_at, ..next.clone() }) == *link {
             return Ok(None);
-        }
-        // The other site must not fill the log.
-        if next.greeted_at == link.greeted_at {
-            return Err(coded(409, "the link has just been changed; try again"));
         }
         Ok(Some(replacing(link, next, false)))
     }

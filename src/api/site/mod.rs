@@ -51,6 +51,8 @@ pub struct SiteReach {
     pub(crate) fault: String,
     /// Whether that error is the other site's refusal of an invitation.
     pub(crate) is_refused: bool,
+    /// Whether all of the site's servers have been found not to answer.
+    pub(crate) is_down: bool,
     /// Whether this server's `retry_join_wan` leads to the site.
     pub(crate) is_named: bool,
 }
@@ -124,8 +126,10 @@ fn check_other_name(
 ) -> Result<(), HandlerError> {
     names::check_name(name).map_err(|why| coded(400, why))?;
     let own = &ctx.server.datacenter;
+    // A copy with the same settings must not displace a site that still answers.
+    let is_gone = |link: &SiteLink| link.is_wan && ctx.sites.get(&link.id()).is_some_and(|it| it.is_down);
     let is_held =
-        |link: &SiteLink| link.key != key && link.stage != LinkStage::Ended && !(may_replace_wan && link.is_wan);
+        |link: &SiteLink| link.key != key && link.stage != LinkStage::Ended && !(may_replace_wan && is_gone(link));
     let why = if name.eq_ignore_ascii_case(own) {
         format!(
             "both sites are named {own}: set another datacenter on all servers of one of them, restart those, and \
@@ -223,14 +227,16 @@ fn link_named<'a>(name: &str, state: &'a State) -> Result<&'a SiteLink, HandlerE
 pub(super) fn grant(request: &Call<'_, methods::SiteGrant>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args = request.arguments()?;
     access(&args.write.auth_token, state, ctx)?.require_management()?;
-    let id = link_named(&args.name, state)?.id();
+    let link = link_named(&args.name, state)?;
     if let Some(rules) = &args.rules {
         if rules.len() > GRANT_BYTES_MAX {
             return Err(coded(400, format_args!("a grant has at most {GRANT_BYTES_MAX} bytes")));
         }
         Rules::parse(rules).map_err(|why| coded(400, why))?;
     }
-    Ok(Outcome::Propose { command: Command::SiteGrant { id, rules: args.rules }, finish: Finish::WriteMeta })
+    // Without a grant, such a link may allow everything.
+    let rules = args.rules.or_else(|| link.is_wan.then(|| DEFAULT_GRANT.to_owned()));
+    Ok(Outcome::Propose { command: Command::SiteGrant { id: link.id(), rules }, finish: Finish::WriteMeta })
 }
 
 pub(super) fn unlink(request: &Call<'_, methods::SiteUnlink>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -289,7 +295,7 @@ fn stub(link: &SiteLink, ctx: &Ctx) -> Option<SiteStub> {
         round_trip: round_trip.map_or(0, nanos),
         fault: if round_trip.is_some() { String::new() } else { fault_of(link, reach) },
         grant: link.grant.clone().unwrap_or_else(|| default.to_owned()),
-        is_default_grant: link.grant.is_none(),
+        is_default_grant: link.grant.as_deref().is_none_or(|grant| grant == DEFAULT_GRANT),
         is_wan: link.is_wan,
     })
 }

@@ -87,7 +87,7 @@ pub(in crate::api) fn resolve<'a>(asked: &str, state: &'a State) -> Option<Cow<'
     Some(Cow::Owned(PreparedQuery { service: filled(&query.service, values), tags, sites, ..query.clone() }))
 }
 
-/// Holdfast.QueryApply. As in Consul, the ID of a query without a name is all that protects it.
+/// Holdfast.QueryApply.
 pub(in crate::api) fn apply(request: &Call<'_, QueryApply>, state: &State, ctx: &Ctx) -> HandlerResult {
     let QueryApplyRequest { action, mut query, write } = request.arguments()?;
     let access = consul_access(&write.auth_token, state, ctx)?;
@@ -97,21 +97,22 @@ pub(in crate::api) fn apply(request: &Call<'_, QueryApply>, state: &State, ctx: 
         action::CREATE if query.id.is_empty() => query.id = secret_uuid(ctx, 0),
         action::CREATE => return Err(coded(400, "ID must be empty when creating a new prepared query")),
         action::UPDATE | action::DELETE if old.is_some() => {}
-        action::UPDATE | action::DELETE => return Err("Cannot modify non-existent prepared query".into()),
+        action::UPDATE | action::DELETE => return Err(coded(404, "Cannot modify non-existent prepared query")),
         action::IMPORT if is_uuid(&query.id) => access.require_management()?,
         _ => return Err(coded(400, "the action is unknown, or the ID is no UUID")),
     }
-    access.require(old.and_then(PreparedQuery::guarded_name).is_none_or(|name| access.acl.writes_query(name)))?;
+    access.require(old.is_none_or(|old| access.acl.writes_query(&old.name)))?;
     let reply = QueryApplyResponse { id: query.id.clone(), meta: WriteMeta { index: state.queries_index().0 } };
     let command = if action == action::DELETE {
         Command::QueryDelete { id: query.id }
     } else {
-        let reads_service = || access.acl.reads_consul_service(&ctx.server.consul_namespace, &query.service);
-        access.require(query.guarded_name().map_or_else(reads_service, |name| access.acl.writes_query(name)))?;
+        access.require(access.acl.writes_query(&query.name))?;
+        if query.name.is_empty() && !query.is_template {
+            return Err(coded(400, "a query needs a Name, unless it is a template"));
+        }
         check(&query).map_err(|why| coded(400, why))?;
         let is_namesake = |other: &PreparedQuery| other.id != query.id && other.name.eq_ignore_ascii_case(&query.name);
-        let name = query.guarded_name().filter(|_| action == action::IMPORT).map(str::to_ascii_lowercase);
-        if name.and_then(|name| state.prepared_query_for(&name)).is_some_and(is_namesake) {
+        if state.prepared_query_for(&query.name.to_ascii_lowercase()).is_some_and(is_namesake) {
             return Err(coded(400, "another prepared query has this name"));
         }
         let query = Box::new(PreparedQuery { create_index: 0, modify_index: 0, ..query });
@@ -134,9 +135,7 @@ pub(in crate::api) fn read(request: &Call<'_, QueryRead>, state: &State, ctx: &C
         |meta| {
             let (brackets, queries) = match (args.explains, &*args.id) {
                 (false, "") => {
-                    let lists_unnamed = access.acl.management || access.acl.writes_consul_acls() == Some(true);
-                    let is_listed =
-                        |it: &&PreparedQuery| it.guarded_name().map_or(lists_unnamed, |it| access.acl.reads_query(it));
+                    let is_listed = |it: &&PreparedQuery| access.acl.reads_query(&it.name);
                     (["[", "]"], state.prepared_queries().filter(is_listed).map(Cow::Borrowed).collect())
                 }
                 (false, id) => {
@@ -161,7 +160,7 @@ fn readable<'a>(
     access: &Authorization,
 ) -> Result<Cow<'a, PreparedQuery>, HandlerError> {
     let query = found.ok_or_else(|| coded(404, NOT_FOUND))?;
-    access.require(query.guarded_name().is_none_or(|name| access.acl.reads_query(name)))?;
+    access.require(access.acl.reads_query(&query.name))?;
     Ok(query)
 }
 

@@ -149,6 +149,8 @@ pub static CONDITIONS: &[Group] = conditions! {
         site_unreachable,
         /// The link to a site is off after a restore, or has been ended. Resume it, link the site again, or unlink it.
         site_link_off,
+        /// The server's `datacenter` has been changed to the name of a linked site. Change it back, or unlink that site.
+        site_name_taken,
         /// Lines of the audit log were lost within the last minute, or its writes fail or hang. With `audit.enforce`,
         /// calls are refused.
         audit_failing,

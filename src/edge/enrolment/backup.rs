@@ -121,8 +121,9 @@ impl Backup {
         !named.is_empty()
     }
 
-    /// Shuts out the enrolments and the CA that `former` has shut out, if it is a state of the same cluster.
+    /// Shuts out the enrolments, the CA and the sites that `former` has shut out, if it is a state of the same cluster.
     pub(crate) fn keep_revocations_of(&mut self, former: &State) {
+        self.state.take_later_links(former);
         if former.enrolments().all(|row| self.state.enrolment(&row.id).is_none()) {
             return;
         }

@@ -154,6 +154,9 @@ pub(crate) fn found(mut bootstrap: Bootstrap<'_>) -> Result<Founded, String> {
     if has_retired_ca {
         new.apply(Command::AuthoritiesRetire)?;
     }
+    if (has_retired_ca || is_ca_retired) && new.state.site_identity().is_some() {
+        new.apply(Command::SitesEnd)?;
+    }
     let kept = new.state.authorities().map(|present| present.lifetime_secs);
     let lifetime = bootstrap.lifetime_secs.or(kept).unwrap_or(DEFAULT_LIFETIME);
     if kept != Some(lifetime) || is_ca_retired {

@@ -199,7 +199,7 @@ impl<M: Machine> EventLoop<M> {
             certificates: self.services.expiry.info(),
             tls: TlsStatus {
                 public: self.certificates.public.status(),
-                has_refused_files: self.certificates.watch.refusal.is_some(),
+                has_refused_files: self.certificates.watches.iter().any(|watch| watch.refusal.is_some()),
                 ..self.services.expiry.status()
             },
             handler_queue: self.services.pool.queued(),

@@ -34,6 +34,9 @@ struct Stored {
     /// Likewise the token for the services of Consul's files.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     files_of_api: String,
+    /// Likewise the token of a client without a certificate.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    agent_of_api: String,
     /// The default token and the one for DNS.
     in_files: [Followed; 2],
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,9 +112,10 @@ pub(super) fn inherit(state_dir: &Path, tokens: LocalTokens, configured: [&Token
     Stored { of_api: tokens.default, inherited_dns, ..Stored::read(state_dir)? }.write(state_dir)
 }
 
-/// Returns the token of `agent/token/config_file_service_registration`, which [`in_force`] has stored; empty for none.
-pub(super) fn for_files(state_dir: &Path) -> Result<Token, String> {
-    Stored::read(state_dir).map(|stored| Token(stored.files_of_api))
+/// Returns the tokens of `agent/token/config_file_service_registration` and `agent/token/agent`, which [`in_force`] has
+/// stored; empty for none.
+pub(super) fn for_files_and_agent(state_dir: &Path) -> Result<[Token; 2], String> {
+    Stored::read(state_dir).map(|stored| [stored.files_of_api, stored.agent_of_api].map(Token))
 }
 
 /// Returns the tokens in Consul's files, unless one of these cannot be read.
@@ -139,6 +143,9 @@ pub(in crate::edge) fn in_force(
     }
     if let Some(token) = &orders.files {
         stored.files_of_api.clone_from(&token.0);
+    }
+    if let Some(token) = &orders.agent {
+        stored.agent_of_api.clone_from(&token.0);
     }
     if let Some(token) = &orders.dns {
         (stored.dns_of_api, stored.inherited_dns) = (token.0.clone(), None);
@@ -285,7 +292,8 @@ mod tests {
         fs::write(moved.0.path().join(FILE), fixture).unwrap();
         for (default, dns, expected) in [(None, Some("x"), "ax"), (Some("y"), None, "yx"), (None, Some(""), "yy")] {
             let [default, dns] = [default, dns].map(|order| order.map(|it: &str| Token(it.to_owned())));
-            let found = in_force(&moved.1, [&configured; 2], &TokenOrders { default, dns, files: None }).unwrap();
+            let found =
+                in_force(&moved.1, [&configured; 2], &TokenOrders { default, dns, ..TokenOrders::default() }).unwrap();
             assert_eq!(found.map(|it| it.0).concat(), expected);
         }
     }

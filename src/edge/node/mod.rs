@@ -64,6 +64,8 @@ pub(in crate::edge) struct NodeFiles {
     lent_tokens: [Token; 2],
     /// Likewise the token for those services of Consul's files that have none of their own.
     file_token: Token,
+    /// The token from `agent/token/agent`, or else Consul's `acl.tokens.agent`.
+    agent_token: Token,
     maintenance: maintenance::Stored,
     /// The TLS configurations of `https` checks.
     pub(in crate::edge) check_tls: Arc<CheckTls>,
@@ -83,6 +85,7 @@ impl NodeFiles {
             service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
             lent_tokens: Default::default(),
             file_token: Token::default(),
+            agent_token: config.given.agent.clone(),
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
@@ -99,9 +102,12 @@ impl NodeFiles {
         orders: &TokenOrders,
     ) -> Result<[Token; 2], String> {
         self.lent_tokens = default_token::in_force(config, configured, orders)?;
-        self.file_token = default_token::for_files(&config.node.state_dir)?;
+        [self.file_token, self.agent_token] = default_token::for_files_and_agent(&config.node.state_dir)?;
+        if self.agent_token.0.is_empty() {
+            self.agent_token.clone_from(&config.given.agent);
+        }
         if config.like_consul.is_consul_agent && config.node.token_file.is_none() {
-            let all = [&config.given.node, &self.lent_tokens[0], &config.given.agent];
+            let all = [&config.given.node, &self.lent_tokens[0], &self.agent_token];
             self.service_token = all.into_iter().find(|token| !token.0.is_empty()).cloned();
         }
         Ok(self.lent_tokens.clone())
@@ -109,7 +115,8 @@ impl NodeFiles {
 
     /// Reads the CAs that checks trust.
     pub(in crate::edge) fn read_check_tls(config: &Config) -> Result<Arc<CheckTls>, String> {
-        let ca_file = config.tls.ca_file.as_deref();
+        // Consul's checks do not trust the members' CA.
+        let ca_file = config.tls.ca_file.as_deref().filter(|_| config.tls.agent.domain.is_none());
         Ok(Arc::new(CheckTls::read(&config.node, ca_file)?.with_registered(ca_file)))
     }
 
@@ -158,7 +165,7 @@ impl NodeFiles {
             service_token,
             intro_token,
             default_token,
-            agent_token: config.given.agent.clone(),
+            agent_token: self.agent_token.clone(),
             dns_token,
             services: Vec::new(),
             instances: instances.into_iter().map(Arc::new).collect(),

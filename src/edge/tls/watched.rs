@@ -22,28 +22,45 @@ use crate::wire::pem;
 
 /// The format of the kept files.
 const FORMAT: u32 = 1;
-/// The names of the kept files, in the order of [`pairs`].
-const KEPT: [&str; 3] = ["last-tls.pem", "last-relay.pem", "last-https.pem"];
+/// The names of the kept files and their parts, in the order of [`pairs`].
+const KEPT: [(&str, Part); 3] =
+    [("last-tls.pem", Part::Members), ("last-relay.pem", Part::Members), ("last-https.pem", Part::Https)];
 
 /// All TLS configurations of a process.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Certificates {
     pub(in crate::edge) tls: TlsMaterial,
     /// For `listen.consul_https`.
     pub(in crate::edge) consul: Security,
 }
 
-/// A digest of the contents of all files.
+/// The files that are judged together. A fault in those of one part stops no renewal of the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::edge) enum Part {
+    Members,
+    Https,
+}
+
+pub(in crate::edge) const PARTS: [Part; 2] = [Part::Members, Part::Https];
+
+/// The configuration that the files of one part give.
+#[derive(Debug)]
+pub(crate) enum Renewal {
+    Members(Box<TlsMaterial>),
+    Https(Security),
+}
+
+/// A digest of the contents of a part's files.
 type Contents = [u8; 32];
 
-/// The result of reading the files again.
+/// The result of reading a part's files again.
 #[derive(Debug)]
 pub(crate) enum Reading {
     /// The files are those in use.
     Unchanged,
     /// The files changed while they were read.
     Unsettled,
-    Renewed(Contents, Box<Certificates>),
+    Renewed(Contents, Renewal),
     Refused(String),
 }
 
@@ -57,44 +74,58 @@ fn pairs(config: &mut Config) -> [[&mut Option<PathBuf>; 2]; 3] {
     ]
 }
 
-/// Returns the files of each pair that is configured, after the name under which it is kept.
-fn files_of_pairs(config: &Config) -> Vec<(&'static str, [PathBuf; 2])> {
+/// Returns the files of each of a part's pairs that is configured, after the name under which it is kept.
+fn files_of_pairs(config: &Config, part: Part) -> Vec<(&'static str, [PathBuf; 2])> {
     let mut config = config.clone();
-    let all = KEPT.into_iter().zip(pairs(&mut config));
-    all.filter_map(|(name, [cert, key])| Some((name, [cert.take()?, key.take()?]))).collect()
+    let all = KEPT.into_iter().zip(pairs(&mut config)).filter(|((_, of), _)| *of == part);
+    all.filter_map(|((name, _), [cert, key])| Some((name, [cert.take()?, key.take()?]))).collect()
 }
 
-/// Returns the files that a process reads again at intervals.
-pub(in crate::edge) fn files(config: &Config) -> Vec<PathBuf> {
-    let others = [&config.tls.ca_file, &config.tls.crl_file, &config.consul_tls.client_ca_file];
-    let all =
-        files_of_pairs(config).into_iter().flat_map(|(_, pair)| pair).chain(others.into_iter().flatten().cloned());
-    all.filter(|_| config.tls.agent.watches_files).collect()
+/// Returns the files of a part that a process reads again at intervals.
+fn files(config: &Config, part: Part) -> Vec<PathBuf> {
+    let others = match part {
+        Part::Members => [&config.tls.ca_file, &config.tls.crl_file],
+        Part::Https => [&config.consul_tls.client_ca_file, &None],
+    };
+    let pairs = files_of_pairs(config, part).into_iter().flat_map(|(_, pair)| pair);
+    pairs.chain(others.into_iter().flatten().cloned()).filter(|_| config.tls.agent.watches_files).collect()
 }
 
-fn contents(config: &Config) -> Contents {
+/// Whether a process reads any file again at intervals.
+pub(in crate::edge) fn has_files(config: &Config) -> bool {
+    PARTS.into_iter().any(|part| !files(config, part).is_empty())
+}
+
+fn contents(config: &Config, part: Part) -> Contents {
     let mut digest = Context::new(&SHA256);
-    for bytes in files(config).iter().map(|file| read_bytes(file).unwrap_or_default()) {
+    for bytes in files(config, part).iter().map(|file| read_bytes(file).unwrap_or_default()) {
         digest.update(&bytes.len().to_be_bytes());
         digest.update(&bytes);
     }
     digest.finish().as_ref().try_into().unwrap_or_default()
 }
 
-fn read(config: &Config, region: &str, now: WallTime) -> Result<Certificates, Vec<Fault>> {
-    let tls = load::load(&config.tls, region, now)?;
-    Ok(Certificates { tls, consul: load::consul_port(&config.consul_tls, &config.tls.agent)? })
+fn read(config: &Config, part: Part, region: &str, now: WallTime) -> Result<Renewal, Vec<Fault>> {
+    match part {
+        Part::Members => load::load(&config.tls, region, now).map(|tls| Renewal::Members(Box::new(tls))),
+        Part::Https => load::consul_port(&config.consul_tls, &config.tls.agent).map(Renewal::Https),
+    }
+}
+
+fn joined(faults: &[Fault]) -> String {
+    Vec::from_iter(faults.iter().map(Fault::to_string)).join("; ")
 }
 
 /// Like [`read`], but refuses files that peers would refuse.
-fn read_good(config: &Config, region: &str, now: WallTime) -> Result<Certificates, String> {
-    let joined = |faults: &[Fault]| Vec::from_iter(faults.iter().map(Fault::to_string)).join("; ");
-    let found = read(config, region, now).map_err(|faults| joined(&faults))?;
-    if !found.tls.faults.is_empty() {
-        return Err(joined(&found.tls.faults));
+fn read_good(config: &Config, part: Part, region: &str, now: WallTime) -> Result<Renewal, String> {
+    let found = read(config, part, region, now).map_err(|faults| joined(&faults))?;
+    if let Renewal::Members(tls) = &found
+        && !tls.faults.is_empty()
+    {
+        return Err(joined(&tls.faults));
     }
     // Nothing else checks the dates for the HTTPS port.
-    for (_, [cert, _]) in files_of_pairs(config) {
+    for (_, [cert, _]) in files_of_pairs(config, part) {
         let chain = read_bytes(&cert).and_then(|bytes| pem::certificates(&bytes)).unwrap_or_default();
         let own = expiry::ends(&cert, &chain).into_iter().next();
         if own.is_some_and(|own| !(own.begins_unix_seconds..own.unix_seconds).contains(&now.unix_seconds())) {
@@ -116,7 +147,7 @@ fn first_line(pair: [&Path; 2]) -> Vec<u8> {
 /// Returns the configuration with the kept files in the place of the pairs that they were made from.
 fn with_kept(config: &Config) -> Option<Config> {
     let (dir, mut kept) = (kept_dir(config)?, config.clone());
-    for (path, [cert, key]) in KEPT.map(|name| dir.join(name)).into_iter().zip(pairs(&mut kept)) {
+    for (path, [cert, key]) in KEPT.map(|(name, _)| dir.join(name)).into_iter().zip(pairs(&mut kept)) {
         let line = cert.as_deref().zip(key.as_deref()).map(|pair| first_line(pair.into()));
         if line.is_some_and(|line| read_bytes(&path).is_ok_and(|bytes| bytes.starts_with(&line))) {
             (*cert, *key) = (Some(path.clone()), Some(path));
@@ -130,27 +161,39 @@ fn with_kept(config: &Config) -> Option<Config> {
 /// # Errors
 /// The configured files cannot be used, and there are no good kept ones.
 pub(in crate::edge) fn read_or_kept(config: &Config, region: &str, now: WallTime) -> Result<Certificates, Vec<Fault>> {
-    if files(config).is_empty() {
-        return read(config, region, now);
+    let mut all = Certificates::default();
+    for part in PARTS {
+        let good = |config: &Config| read_good(config, part, region, now).ok();
+        let found = (!files(config, part).is_empty()).then(|| good(config).or_else(|| good(&with_kept(config)?)));
+        match found.flatten().map_or_else(|| read(config, part, region, now), Ok) {
+            Ok(Renewal::Members(tls)) => all.tls = *tls,
+            Ok(Renewal::Https(security)) => all.consul = security,
+            // No member needs these files.
+            Err(faults)
+                if part == Part::Members && config.tls.agent.is_only_offered && !config.tls.agent.admits_clients =>
+            {
+                all.tls.warnings.push(format!("members cannot use TLS with this server: {}", joined(&faults)));
+            }
+            Err(faults) => return Err(faults),
+        }
     }
-    let good = read_good(config, region, now).ok().or_else(|| read_good(&with_kept(config)?, region, now).ok());
-    good.map_or_else(|| read(config, region, now), Ok)
+    Ok(all)
 }
 
-/// Reads the files unless they have the contents that are `in_use`, and keeps them if they are good. May block.
-pub(in crate::edge) fn read_again(config: &Config, in_use: Option<Contents>, now: WallTime) -> Reading {
-    let before = contents(config);
-    if in_use == Some(before) {
+/// Reads a part's files unless they have the contents that are `in_use`, and keeps them if they are good. May block.
+pub(in crate::edge) fn read_again(config: &Config, part: Part, in_use: Option<Contents>, now: WallTime) -> Reading {
+    let before = contents(config, part);
+    if in_use == Some(before) || files(config, part).is_empty() {
         return Reading::Unchanged;
     }
-    let found = read_good(config, &config.region, now);
+    let found = read_good(config, part, &config.region, now);
     let copy = |(name, [cert, key]): (&'static str, [PathBuf; 2])| {
         let parts = [first_line([&cert, &key]), read_bytes(&cert).ok()?, b"\n".to_vec(), read_bytes(&key).ok()?];
         Some((kept_dir(config)?.join(name), parts.concat()))
     };
-    let copies: Vec<_> = files_of_pairs(config).into_iter().filter_map(copy).collect();
+    let copies: Vec<_> = files_of_pairs(config, part).into_iter().filter_map(copy).collect();
     match found {
-        _ if contents(config) != before => Reading::Unsettled,
+        _ if contents(config, part) != before => Reading::Unsettled,
         Err(why) => Reading::Refused(why),
         Ok(found) => {
             for (path, bytes) in copies.iter().filter(|(path, bytes)| read_bytes(path).ok().as_ref() != Some(bytes)) {
@@ -158,12 +201,12 @@ pub(in crate::edge) fn read_again(config: &Config, in_use: Option<Contents>, now
                     log::warn!("the certificate is not kept for the next start: {}", unusable("writing", path, &error));
                 }
             }
-            Reading::Renewed(before, Box::new(found))
+            Reading::Renewed(before, found)
         }
     }
 }
 
-/// What a process knows of its files.
+/// What a process knows of a part's files.
 #[derive(Debug, Default)]
 pub(in crate::edge) struct Watch {
     /// The contents that are in use; `None` until the first good reading after a start or a reload.

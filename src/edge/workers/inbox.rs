@@ -137,7 +137,7 @@ pub(crate) enum InboxMessage {
     /// An attempt to renew the certificate has ended.
     Renewed(RenewalResult),
     /// The files of the HTTPS certificate from a public CA were read, and the others if they are watched.
-    CertificatesRead(Box<(Reading, Option<watched::Reading>)>),
+    CertificatesRead(Box<(Reading, Option<[watched::Reading; 2]>)>),
     /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
     /// The files of `node.services_dir` were read again, or had these errors.

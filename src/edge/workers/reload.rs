@@ -17,7 +17,7 @@ use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::node::{self};
 use crate::edge::tls::load::TlsMaterial;
 use crate::edge::tls::validate::Fault;
-use crate::edge::tls::watched::Certificates;
+use crate::edge::tls::watched::{Certificates, Renewal};
 
 /// Maximum size of a token file, in bytes.
 pub(in crate::edge) const TOKEN_BYTES_MAX: u64 = 1024;
@@ -131,7 +131,11 @@ impl Reloader {
     }
 
     /// Adopts renewed TLS files. Connections outlast that, unless a CA has been removed.
-    pub(in crate::edge) fn take_certificates(&mut self, new: Certificates) -> TlsReload {
+    pub(in crate::edge) fn take_certificates(&mut self, renewal: Renewal) -> TlsReload {
+        let new = match renewal {
+            Renewal::Members(tls) => Certificates { tls: *tls, consul: self.in_force.consul_security.clone() },
+            Renewal::Https(consul) => Certificates { tls: self.in_force.tls.clone(), consul },
+        };
         let has_lost_ca = self.in_force.tls.authorities.iter().any(|old| !new.tls.authorities.contains(old));
         self.replace_tls(new, has_lost_ca)
     }
@@ -140,12 +144,12 @@ impl Reloader {
         let reload = TlsReload {
             rpc_security: tls.rpc.clone(),
             http_security: tls.http.clone(),
-            consul_security: consul,
+            consul_security: consul.clone(),
             certificates: tls.policy.clone(),
             tls_changed,
             dial_tls: tls.dial.clone(),
         };
-        self.in_force.tls = tls;
+        (self.in_force.tls, self.in_force.consul_security) = (tls, consul);
         reload
     }
 

@@ -105,7 +105,8 @@ impl Server {
         symptoms.extend(self.dns.conditions(now, &self.settings).map(Symptom::Certain));
         symptoms.extend(self.http.registrations.condition(now).map(Symptom::Certain));
         symptoms.extend(self.recovery_key_condition().map(Symptom::Certain));
-        symptoms.extend(self.forwarding.site_conditions(&self.current_state.load()).map(Symptom::Certain));
+        let of_sites = self.forwarding.site_conditions(&self.settings.datacenter, &self.current_state.load());
+        symptoms.extend(of_sites.map(Symptom::Certain));
         symptoms.extend(self.capacity_condition().map(Symptom::Certain));
         if let Some(enrolled) = &self.enrolled {
             let mut own = enrolled.renewer.condition();

@@ -9,7 +9,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Stage, Ticket};
-use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT, RetryDecision};
+use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT, RetryDecision, SITE_LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
 use crate::forward::route::needs_leader;
 use crate::forward::servers::Servers;
@@ -113,7 +113,7 @@ impl Forwarding {
         }
         let Some(body) = body_for(now, active, cx.settings, &state, &toward) else {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
-            return if cx.settings.is_relay() { Next::fail(NOT_A_MAP) } else { Next::Run };
+            return if cx.settings.is_relay() || active.abroad.is_some() { Next::fail(NOT_A_MAP) } else { Next::Run };
         };
         let deadline = match toward {
             Destination::Leader => active.retries.wait(now) + timeout_of(active, cx.settings),
@@ -383,7 +383,8 @@ impl Forwarding {
             }
             RetryDecision::Unknown => {
                 cx.outputs.metrics.count(Id::OutcomeUnknown);
-                Next::fail_in(Class::OutcomeUnknown, LOST_AFTER_SENT)
+                let text = if active.abroad.is_some() { SITE_LOST_AFTER_SENT } else { LOST_AFTER_SENT };
+                Next::fail_in(Class::OutcomeUnknown, text)
             }
             RetryDecision::Again | RetryDecision::Tell => match ended {
                 ForwardFailure::Error(text, class) => {

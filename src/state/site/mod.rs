@@ -76,10 +76,14 @@ impl Sites {
 
     /// Applies `SitesEnd`.
     pub(super) fn end(&mut self, at: EntryPosition) -> Applied {
-        self.identity = None;
-        self.remove_where(at.index, SiteLink::is_pending);
-        self.restage(at.index, |_| LinkStage::Ended);
+        self.end_links(at.index);
         self.changed(at, true)
+    }
+
+    fn end_links(&mut self, index: Index) {
+        self.identity = None;
+        self.remove_where(index, SiteLink::is_pending);
+        self.restage(index, |_| LinkStage::Ended);
     }
 
     fn put(&mut self, index: Index, link: SiteLink) {
@@ -139,6 +143,20 @@ impl State {
     /// Returns the index of the last change to the links or the key, or 0 if there was none.
     pub(crate) fn sites_index(&self) -> Index {
         self.sites.rows.index()
+    }
+
+    /// Gives a snapshot, from which a cluster is to be rebuilt, the links of a `later` state of the same site.
+    pub(crate) fn take_later_links(&mut self, later: &State) {
+        let (saved, later) = (&mut self.sites, &later.sites);
+        if later.decided_at <= saved.decided_at || later.first_key != saved.first_key {
+            return;
+        }
+        (saved.rows, saved.decided_at) = (later.rows.clone(), later.decided_at);
+        // The snapshot may lack the encryption key of a later site key, so that is not taken over.
+        let key_of = |sites: &Sites| sites.identity.as_ref().map(|own| own.key.clone());
+        if key_of(saved) != key_of(later) {
+            saved.end_links(later.rows.index());
+        }
     }
 
     /// Tells the operator who has restored this state about the links that are off, if there are any.
@@ -210,7 +228,15 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
         saved.remove_where(index, SiteLink::is_pending);
         saved.restage(index, |stage| if stage == LinkStage::Linked { LinkStage::Off } else { stage });
     } else {
-        *saved = own.clone();
+        let former = std::mem::replace(saved, own.clone());
+        // A site that has lost its data has been linked again by `retry_join_wan`, without its grants.
+        for row in own.rows.rows().filter(|row| row.link.is_wan && row.link.grant.is_none()) {
+            if let Some(grant) = former.rows.row(&row.link.id()).and_then(|former| former.link.grant.clone())
+                && former.first_key != own.first_key
+            {
+                saved.put(index, SiteLink { grant: Some(grant), ..row.link.clone() });
+            }
+        }
     }
     if has_key {
         restored.match_copies(current);

@@ -13,10 +13,8 @@ use crate::wire::entry::CommandTag;
 use crate::wire::entry::prepared::PreparedQuery;
 use crate::wire::msgpack::Msg;
 
-/// Maximum number of queries with a name or a template, and of the others, which need no permission on queries. Other
-/// values need a new command.
-const NAMED_MAX: usize = 8_192;
-const UNNAMED_MAX: usize = 1_024;
+/// Maximum number of queries. Another value needs a new command.
+const QUERIES_MAX: usize = 8_192;
 /// Memory of a query of the largest size, in bytes.
 const QUERY_WEIGHT: usize = 4_096;
 
@@ -24,15 +22,8 @@ const QUERY_WEIGHT: usize = 4_096;
 pub(in crate::state) struct Queries {
     /// The queries by ID.
     rows: Table<PreparedQuery>,
-    /// The IDs by [`PreparedQuery::guarded_name`] in lower case.
+    /// The IDs by name in lower case.
     ids: OrdMap<String, Arc<str>>,
-}
-
-impl PreparedQuery {
-    /// Returns the name by which the query is found and by which policies cover it. Only a template's may be empty.
-    pub(crate) fn guarded_name(&self) -> Option<&str> {
-        (self.is_template || !self.name.is_empty()).then_some(&self.name)
-    }
 }
 
 impl Queries {
@@ -47,15 +38,12 @@ impl Queries {
         if old.as_ref().map_or(0, |old| old.modify_index) != replaces {
             return refused("the prepared query has been changed meanwhile; try again");
         }
-        let name = query.guarded_name().map(str::to_ascii_lowercase);
-        let is_taken = |name: &String| self.ids.get(name).is_some_and(|id| **id != query.id);
-        if name.as_ref().is_some_and(|name| is_taken(name) || self.rows.row(name).is_some()) {
+        let name = query.name.to_ascii_lowercase();
+        if self.ids.get(&name).is_some_and(|id| **id != query.id) || self.rows.row(&name).is_some() {
             return refused(format!("name '{}' aliases an existing query name", query.name));
         }
-        let (count, most) =
-            if name.is_some() { (self.ids.len(), NAMED_MAX) } else { (self.rows.len() - self.ids.len(), UNNAMED_MAX) };
-        if count >= most && old.as_ref().is_none_or(|old| old.guarded_name().is_some() != name.is_some()) {
-            return refused(format!("there are {most} such prepared queries already; delete some"));
+        if self.rows.len() >= QUERIES_MAX && old.is_none() {
+            return refused(format!("there are {QUERIES_MAX} prepared queries already; delete some"));
         }
         let create_index = old.map_or(at.index.0, |old| old.create_index);
         self.delete(at, &query.id);
@@ -66,13 +54,13 @@ impl Queries {
     /// Applies `QueryDelete`.
     pub(in crate::state) fn delete(&mut self, at: EntryPosition, id: &str) -> Applied {
         let Some(old) = self.rows.remove(at.index, id) else { return Applied::default() };
-        old.guarded_name().and_then(|name| self.ids.remove(&name.to_ascii_lowercase()));
+        self.ids.remove(&old.name.to_ascii_lowercase());
         Applied::touching(WatchKey::queries())
     }
 
     fn put(&mut self, index: Index, query: PreparedQuery) {
         let id: Arc<str> = query.id.as_str().into();
-        query.guarded_name().and_then(|name| self.ids.insert(name.to_ascii_lowercase(), Arc::clone(&id)));
+        self.ids.insert(query.name.to_ascii_lowercase(), Arc::clone(&id));
         self.rows.put(index, id, Arc::new(query));
     }
 }

@@ -7,7 +7,7 @@ wire_structs! {
     pub struct PreparedQuery {
         /// A UUID.
         id: String = "ID",
-        /// The name, which may be empty. A template serves all names that begin with it.
+        /// The name. A template serves all names that begin with it, and only its name may be empty.
         name: String = "Name",
         /// Whether the service, the tags and the sites may have `${name.full}`, `${name.prefix}` and `${name.suffix}`.
         is_template: bool = "Template",

@@ -322,7 +322,7 @@ fn operation_kind_names_round_trip() {
 fn unknown_version_or_command_is_named_in_the_error() {
     for (bytes, pos, what) in [
         (&[0x94, 2, 0, 0xc0, 0][..], 1, "unknown entry version"),
-        (&[0x94, 1, 0, 0xc0, 127], 4, "unknown command tag"),
+        (&[0x94, 1, 0, 0xc0, 0xcc, 255], 4, "unknown command tag"),
         (&[0x93, 1, 0, 0xc0], 4, "the entry lacks a field"),
         (&[0x94, 1, 0, 0xc0, 5], 5, "the entry lacks a field"),
         (&[0x94, 1, 0, 0xc0, 0, 0], 5, "bytes after the entry"),

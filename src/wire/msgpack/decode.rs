@@ -412,6 +412,12 @@ impl<'a> Decoder<'a> {
 
     /// Skips the next value, and returns the number of values that it consists of, keys and containers included.
     pub(crate) fn pass(&mut self) -> Result<u64> {
+        self.pass_up_to(u64::MAX)
+    }
+
+    /// Like [`Decoder::pass`], but stops within the value as soon as the number exceeds `most`.
+    #[inline]
+    pub(crate) fn pass_up_to(&mut self, most: u64) -> Result<u64> {
         // Only the number of outstanding values matters, not the container that each belongs to.
         let (mut owed, mut values): (u64, u64) = (1, 1);
         while owed > 0 {
@@ -423,6 +429,9 @@ impl<'a> Decoder<'a> {
                 return Err(self.error("unexpected EOF"));
             }
             values += shape.children;
+            if values > most {
+                break;
+            }
             // Leave a byte for each outstanding value, so that the check above reports truncation at the right offset.
             let safe = self.bytes.len().saturating_sub(usize::try_from(owed).unwrap_or(usize::MAX));
             let (end, count) = leaves(&self.bytes[..safe], self.pos, owed);

@@ -80,9 +80,12 @@ fn two_sites_are_linked_share_what_is_granted_and_part_again() {
     let used = link(&one, &two);
     assert_eq!(one.json(&["site", "grant", "dc2"])["default_grant"], true);
 
+    one.ok(&["site", "grant", "--read-keys", "k", "dc2"]);
     let (_kept, files) = back_up(&one, &hf1);
+    one.ok(&["site", "grant", "--default", "dc2"]);
     assert!(rebuild(&one, &mut hf1, &files).contains("site link --resume"));
     until_link_is(&one, "off");
+    assert_eq!(one.json(&["site", "grant", "dc2"])["default_grant"], true);
     one.holdfast(&["service", "list", "--region", "dc2"]).failed(1);
     assert_eq!(one.json(&["site", "link", "--resume"])["resumed"], json!(["dc2"]));
     until_prints(&one, "node list --region dc2", "web");

@@ -1271,7 +1271,8 @@ fn prepared_queries(log: &mut Log) {
         Command::QuerySet { query, replaces }
     };
     let index = log.push(set("a", "Web", false, 0));
-    for command in [set("b", "web", false, 0), set("b", "", true, 0), set("c", "", false, 0), set("a", "old", false, 1)]
+    for command in
+        [set("b", "web", false, 0), set("b", "", true, 0), set("c", "db", false, 0), set("a", "old", false, 1)]
     {
         log.push(command);
     }

@@ -35,6 +35,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) advertised: String,
     /// `consul.max_value_size`, which also limits the body of a transaction.
     pub(crate) max_value_bytes: usize,
+    /// Whether the agent shows the servers a token in place of a certificate.
+    pub(crate) lacks_certificate: bool,
     /// Whether the relay's process also runs a server.
     pub(crate) is_beside_server: bool,
     /// `consul.open`

@@ -104,8 +104,8 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     PUT "/v1/agent/token/acl_agent_master_token" [ALL] "agent:write" Small => |ask| ask.set_recovery_token();
     PUT "/v1/agent/token/config_file_service_registration" [ALL] "agent:write" Small
         => |ask| ask.set_token(|it| &mut it.files);
-    PUT "/v1/agent/token/agent" [ALL] "none" Small => ignore_token;
-    PUT "/v1/agent/token/acl_agent_token" [ALL] "none" Small => ignore_token;
+    PUT "/v1/agent/token/agent" [ALL] "none" Small => agent_token;
+    PUT "/v1/agent/token/acl_agent_token" [ALL] "none" Small => agent_token;
     PUT "/v1/agent/token/replication" [ALL] "none" Small => ignore_token;
     PUT "/v1/agent/token/acl_replication_token" [ALL] "none" Small => ignore_token;
     PUT "/v1/agent/join/:" [ALL "!wan"] "agent:write" Small => |ask| ask.join();
@@ -170,6 +170,11 @@ pub(in crate::api::http) static ROWS: &[Row<Handler>] = rows! { Route { exact: f
     GET HEAD "/readyz" [NOMAD_READ] "none" Values, exact, at_nomad
         => |ask| ask.at_http_port(ask.request), else as_nomad;
 };
+
+/// Only a client without a certificate needs that token, and then setting it needs `agent:write`.
+fn agent_token(ask: &ConsulRequest<'_>) -> PlanResult {
+    if ask.info.agent.lacks_certificate { ask.set_token(|it| &mut it.agent) } else { ignore_token(ask) }
+}
 
 fn ignore_token(_: &ConsulRequest<'_>) -> PlanResult {
     Ok(Plan::Reply(text_reply(200, "holdfast needs no such token")))

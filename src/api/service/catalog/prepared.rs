@@ -96,9 +96,7 @@ impl Catalog<'_> {
                 push_joined(out, ["[", "]"], rows, |row, out| self.writer.push(row, out));
                 out.raw(",\"DNS\":{\"TTL\":").text(query.ttl.as_bytes());
                 out.raw("},\"Datacenter\":").text(self.args.datacenter.as_bytes());
-                out.raw(",\"Failovers\":").integer(count).raw(",\"Index\":").integer(meta.index);
-                out.raw(",\"LastContact\":").integer(meta.last_contact.max(0)).raw(",\"KnownLeader\":");
-                out.raw(if meta.known_leader { "true" } else { "false" });
+                out.raw(",\"Failovers\":").integer(count).raw(",\"PeerName\":\"\"");
             });
             (outcome, is_found)
         } else {

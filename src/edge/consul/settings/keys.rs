@@ -172,10 +172,12 @@ impl Translator<'_> {
     fn tls_keys(&mut self) -> AgentTls {
         let members = &self.consul.members;
         // Files that Consul's settings only offer give way to holdfast's own keys.
-        if members.level == Use::Offered && self.sets_any(&["tls."]) {
+        if members.level == Use::Offered && !members.agent.admits_clients && self.sets_any(&["tls."]) {
             return AgentTls { domain: None, is_only_offered: false, admits_clients: false, ..members.agent.clone() };
         }
-        members.keys.iter().for_each(|(key, value)| self.set(key, value));
+        let is_strict = self.sets_tls_rpc();
+        let keys = members.keys.iter().filter(|(key, _)| !is_strict || key != "tls.rpc_upgrade_mode");
+        keys.for_each(|(key, value)| self.set(key, value));
         members.agent.clone()
     }
 

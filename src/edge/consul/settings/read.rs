@@ -59,6 +59,8 @@ pub(in crate::edge::consul) struct Reader {
     pub(super) is_dev: bool,
     /// The last value of each path, since a later file wins.
     values: BTreeMap<String, Given>,
+    /// The paths that the present file has set.
+    of_this_file: BTreeSet<String>,
     /// The items of the settings that are lists.
     items: Vec<Given>,
     pub(super) interfaces: Vec<InterfaceAddress>,
@@ -90,6 +92,19 @@ pub(in crate::edge::consul) fn flatten(
     Ok(())
 }
 
+/// Returns the newer names of a setting. Below `tls`, the name for one port is no synonym of that for all.
+fn newer_spellings(given: &Given) -> Vec<&'static str> {
+    let Some(nth) = given.row.paths().position(|path| path == given.path) else { return Vec::new() };
+    let newer = given.row.paths().take(nth);
+    match &*given.path {
+        "verify_incoming_rpc" => vec!["tls.internal_rpc.verify_incoming"],
+        "verify_incoming_https" => vec!["tls.https.verify_incoming"],
+        path if path.starts_with("tls.") => Vec::new(),
+        _ if given.row.path.starts_with("tls.") => newer.last().into_iter().collect(),
+        _ => newer.collect(),
+    }
+}
+
 fn too_many_values() -> String {
     format!("a file has at most {VALUES_MAX} values of settings")
 }
@@ -107,8 +122,8 @@ fn extended(path: &str, keys: &[String]) -> Result<String, String> {
 
 impl Reader {
     pub(in crate::edge::consul) fn new(mode: Mode, interfaces: Vec<InterfaceAddress>) -> Reader {
-        let (values, items, templates, losses) = Default::default();
-        Reader { mode, is_dev: false, values, items, interfaces, templates, losses }
+        let (values, of_this_file, items, templates, losses) = Default::default();
+        Reader { mode, is_dev: false, values, of_this_file, items, interfaces, templates, losses }
     }
 
     /// Reads a command line and its `files`, in the order of Consul 1.22.
@@ -132,6 +147,7 @@ impl Reader {
 
     fn add_text(&mut self, file: &str, text: &str) -> Result<(), String> {
         let (mut count, lines) = (0, hcl::Lines::of(text));
+        self.of_this_file.clear();
         for item in hcl::read_consul_file(text)? {
             let name = item.keys.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
             if DEFINITIONS.contains(&&*name) {
@@ -153,10 +169,14 @@ impl Reader {
 
     fn add(&mut self, given: Given) {
         if given.row.kind == Kind::List {
-            self.items.push(given)
-        } else {
-            _ = self.values.insert(given.path.clone(), given)
+            return self.items.push(given);
         }
+        // Consul converts old spellings in each file, so they replace the newer ones of earlier files.
+        for newer in newer_spellings(&given).into_iter().filter(|path| !self.of_this_file.contains(*path)) {
+            self.values.remove(newer);
+        }
+        self.of_this_file.insert(given.path.clone());
+        self.values.insert(given.path.clone(), given);
     }
 
     /// Whether the table lets a value be read in this mode. Any other yields its verdict.

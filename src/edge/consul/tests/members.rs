@@ -36,6 +36,18 @@ fn each_spelling_of_verify_gives_a_server_at_least_consuls_protection() {
 }
 
 #[test]
+fn the_later_file_wins_in_either_spelling_and_holdfasts_own_keys_take_no_protection_away() {
+    for (new, old) in [("defaults", "verify_incoming"), ("internal_rpc", "verify_incoming_rpc")] {
+        let (off, on) = (format!("tls {{ {new} {{ verify_incoming = false }} }}"), format!("{old} = true"));
+        let is_open = |texts: &[&str]| config("-server", &[&[FILES], texts].concat()).tls.rpc_upgrade_mode;
+        let orders: [&[&str]; 3] = [&[&off, &on], &[&on, &off], &[&format!("{off} {on}")]];
+        assert_eq!(orders.map(is_open), [false, true, true], "{old}");
+    }
+    assert!(!config("-server --set tls.rpc=true", &[FILES, "verify_outgoing = true"]).tls.rpc_upgrade_mode);
+    assert!(config("-server --set tls.crl_file=/l", &[FILES, "auto_encrypt { allow_tls = true }"]).tls.rpc);
+}
+
+#[test]
 fn a_client_dials_with_tls_only_if_it_verifies_its_servers() {
     let auto = r#"ca_file = "/a" auto_encrypt { tls = true ip_san = ["10.0.0.1"] }"#;
     assert!(!config("", &[FILES, "verify_incoming = true"]).tls.dials);

@@ -89,7 +89,8 @@ impl Forwarding {
         };
         active.abroad.get_or_insert_default().rules = rules;
         let watched = self.sites.watched.get(&site).filter(|_| self.sites.own.is_some());
-        let mut rest: Vec<_> = watched.iter().flat_map(|it| it.usable()).cloned().collect();
+        let is_stale_read = active.fields.allow_stale && is_repeatable(active.query.method);
+        let mut rest = watched.map(|it| it.best(is_stale_read)).unwrap_or_default();
         cx.rng.draw(&mut rest, usize::MAX);
         let Some(first) = rest.pop() else { return unreachable(&link.name, &fault_of(link, cx.ctx.sites.get(&site))) };
         cx.outputs.metrics.count_labelled(Id::RpcCrossRegion, &link.name);
@@ -170,8 +171,12 @@ impl Forwarding {
                 if is_cut {
                     return Some(unreachable(site, &shown(text)));
                 }
-                let run = abroad.failover.as_mut()?;
-                let kind = if code.kind.rejects_token() { code.kind } else { ErrorKind::SiteUnreachable };
+                // Only this site can tell an agent that a token is not valid.
+                let kind = if code.kind.rejects_token() { ErrorKind::Denied } else { ErrorKind::SiteUnreachable };
+                let Some(run) = abroad.failover.as_mut() else {
+                    let is_verdict = code.kind.rejects_token() && code.kind != kind;
+                    return is_verdict.then(|| Next::FailAs(text.clone(), ErrorCode { kind, ..code }));
+                };
                 let code = ErrorCode { class: Class::Refused, kind };
                 run.fault.get_or_insert_with(|| (text.clone(), code));
                 return Some(self.ask_next_site(cx, id));

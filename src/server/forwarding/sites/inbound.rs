@@ -11,7 +11,7 @@ use crate::api::site::greeting::NO_LINK;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::conn::site::SitePeer;
+use crate::conn::site::{GUEST_BYTES_MAX, SitePeer};
 use crate::conn::{Answer, RpcCall};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
@@ -20,7 +20,7 @@ use crate::wire::body::session::{RESENT, STAMP};
 use crate::wire::class::{Class, ErrorKind, PERMISSION_DENIED, STAYS_IN_SITE};
 use crate::wire::methods;
 use crate::wire::msgpack::{Decoder, Msg};
-use crate::wire::patch::{replace_fields, text_at};
+use crate::wire::patch::{flag_at, replace_fields, text_at};
 
 use super::watching::ROUND;
 
@@ -28,8 +28,11 @@ use super::watching::ROUND;
 const GUEST_TIME: Duration = Duration::from_secs(30);
 /// Maximum number of connections of all such sites together, and of each linked one. The oldest makes room.
 const CONNS_MAX: usize = 64;
-/// Maximum number of fields in a request, which are all rewritten on the event loop.
+/// Maximum number of fields in a request, and of all its names and values. It is rewritten on the event loop.
 const FIELDS_MAX: usize = 64;
+const VALUES_MAX: u64 = 100_000;
+/// Least time between two greetings of a linked site, each of which may become an entry of the log.
+const GREETING_GAP: Duration = Duration::from_millis(900);
 /// The fields that are replaced or dropped.
 const DISTRUSTED: [&str; 8] = ["Region", "AuthToken", "Forwarded", HOP, CALLER, STAMP, RESENT, TOKEN_INDEX];
 
@@ -82,12 +85,13 @@ impl Forwarding {
 
     /// Returns whether a call may go on. That of another site is rewritten, or else answered.
     pub(in crate::server) fn admit_site_call(
-        &self,
+        &mut self,
         cx: &mut ServerContext<'_>,
         conn: ConnId,
         call: &mut RpcCall,
     ) -> bool {
         let Some(Inbound { peer, .. }) = self.sites.inbound.get(&conn) else { return true };
+        let peer = &peer.clone();
         let (kind, text) = match self.vouched_body(cx, peer, call) {
             Ok(body) => return (call.body = body.to_vec().into(), true).1,
             Err(refusal) => refusal,
@@ -107,7 +111,7 @@ impl Forwarding {
     }
 
     fn vouched_body(
-        &self,
+        &mut self,
         cx: &ServerContext<'_>,
         peer: &SitePeer,
         call: &RpcCall,
@@ -120,6 +124,18 @@ impl Forwarding {
             return Err((ErrorKind::StaysInSite, STAYS_IN_SITE));
         }
         Decoder::new(&call.body).map().ok().flatten().filter(|count| *count <= FIELDS_MAX).ok_or(denied)?;
+        let is_small = row.crosses || call.body.len() <= GUEST_BYTES_MAX;
+        Decoder::new(&call.body).pass_up_to(VALUES_MAX).ok().filter(|n| *n <= VALUES_MAX && is_small).ok_or(denied)?;
+        // A farewell is sent only once, and ends the link.
+        if is_greeting
+            && !flag_at(&call.body, "Ended")
+            && let Some(watched) = self.sites.watched.values_mut().find(|it| it.link.key == peer.key)
+        {
+            if cx.now < watched.next_greeting {
+                return Err((ErrorKind::Other, "it has just been greeted; try again"));
+            }
+            watched.next_greeting = cx.now + GREETING_GAP;
+        }
         let rules = match is_greeting {
             true if super::wan::admits(cx, &peer.key, &call.body) => ADMITTED,
             true => "",

@@ -51,6 +51,9 @@ struct Far {
     round_trip: Option<Duration>,
     is_down: bool,
     is_pinged: bool,
+    /// The time since which it has known no leader, and whether that is longer than an election takes.
+    leaderless_since: Option<Instant>,
+    is_stranded: bool,
 }
 
 /// A link, or an invitation in use, with what this server has found out about it.
@@ -68,6 +71,8 @@ pub(super) struct Watched {
     accepted: Option<SiteHello>,
     /// Number of greetings, by which they go to the servers in turn.
     greetings: usize,
+    /// The time from which the site may greet this server again.
+    pub(super) next_greeting: Instant,
     /// See [`SitePong::others`].
     pub(super) others: Vec<String>,
 }
@@ -88,8 +93,15 @@ impl Watched {
         self.servers.iter().filter(|(_, far)| !far.is_down).map(|(to, _)| to)
     }
 
+    /// Returns the servers that a call should go to. Only a stale read is of use at one that has long had no leader.
+    pub(super) fn best(&self, is_stale_read: bool) -> Vec<Arc<str>> {
+        let able = || self.servers.iter().filter(|(_, far)| !far.is_down && (is_stale_read || !far.is_stranded));
+        let has_led = able().any(|(_, far)| far.leaderless_since.is_none());
+        able().filter(|(_, far)| !has_led || far.leaderless_since.is_none()).map(|(to, _)| Arc::clone(to)).collect()
+    }
+
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        self.servers.values().filter_map(|far| far.round_trip).min()
+        self.servers.values().filter(|far| !far.is_stranded).filter_map(|far| far.round_trip).min()
     }
 }
 
@@ -225,12 +237,14 @@ impl Forwarding {
         let Some(far) = watched.servers.get_mut(to) else { return };
         let took = cx.now.since(sent_at).max(Duration::from_micros(1));
         let round_trip = result.is_ok().then(|| far.round_trip.map_or(took, |old| took.min((old * 3 + took) / 4)));
-        *far = Far { round_trip, is_down: result.is_err(), is_pinged: false };
+        let pong = result.as_ref().ok().and_then(|body| SitePong::from_bytes(body).ok()).unwrap_or_default();
+        let leaderless_since = pong.lacks_leader.then(|| far.leaderless_since.unwrap_or(cx.now));
+        let is_stranded = leaderless_since.is_some_and(|since| cx.now.since(since) >= SILENCE);
+        *far = Far { round_trip, is_down: result.is_err(), is_pinged: false, leaderless_since, is_stranded };
         self.sites.has_news = true;
         match &result {
-            Ok(body) if watched.link.is_wan => {
-                watched.others = super::wan::others_in(SitePong::from_bytes(body).unwrap_or_default());
-            }
+            Ok(_) if is_stranded => "it has no leader".clone_into(&mut watched.fault),
+            Ok(_) if watched.link.is_wan => watched.others = super::wan::others_in(pong),
             Ok(_) => {}
             // The site may have lost its link, which a greeting by `retry_join_wan` brings back.
             Err(refusal) => (watched.fault, watched.accepted) = (fault(to, refusal), None),
@@ -238,7 +252,7 @@ impl Forwarding {
         // The other site stores a new link only when it is greeted back.
         let age = cx.ctx.wall.unix_seconds() - watched.link.greeted_at;
         let is_new = !watched.is_reported && age.unsigned_abs() < GREETING_LIMIT.as_secs();
-        let is_down = watched.usable().next().is_none() && !is_new;
+        let is_down = watched.best(false).is_empty() && !is_new;
         let name = &watched.link.name;
         match (std::mem::replace(&mut watched.is_reported, is_down), is_down) {
             (false, true) => {
@@ -258,20 +272,29 @@ impl Forwarding {
             round_trip: it.round_trip(),
             fault: it.fault.clone(),
             is_refused: it.is_refused,
+            is_down: it.is_reported && it.usable().next().is_none(),
             is_named: self.sites.wan.names(&it.link.name),
         };
         self.sites.watched.iter().map(|(id, watched)| (id.clone(), reach(watched))).collect()
     }
 
     /// Returns the conditions of the links that do not work. They name no site, since anybody may read them.
-    pub(in crate::server) fn site_conditions(&self, state: &State) -> impl Iterator<Item = Condition> + use<> {
+    pub(in crate::server) fn site_conditions(
+        &self,
+        own: &str,
+        state: &State,
+    ) -> impl Iterator<Item = Condition> + use<> {
         let is_down = |it: &Watched| !it.link.is_pending() && (it.is_reported || self.sites.own.is_none());
         let remedy = "\"holdfast site list\" names the site, the cause and the remedy";
         let down = self.sites.watched.values().any(is_down);
         let off = state.site_links().any(|link| matches!(link.stage, LinkStage::Off | LinkStage::Ended));
         let down = down.then(|| Condition::degraded("site_unreachable", "a linked site does not answer", remedy));
         let off = off.then(|| Condition::degraded("site_link_off", "the link to a site is off or has ended", remedy));
-        down.into_iter().chain(off)
+        let namesake = state.site_link(&own.to_ascii_lowercase()).map(|_| {
+            let remedy = "give the servers their former datacenter again, or unlink that site";
+            Condition::degraded("site_name_taken", "a linked site has this one's name, so no call reaches it", remedy)
+        });
+        down.into_iter().chain(off).chain(namesake)
     }
 }
 

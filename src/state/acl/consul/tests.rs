@@ -167,11 +167,11 @@ fn a_faulty_policy_is_refused_with_its_place() {
 
 #[test]
 fn rules_without_effect_are_listed_up_to_a_limit() {
-    let text = r#"acl = "write" operator = "write" keyring = "deny" query_prefix "" { policy = "read" }
+    let text = r#"acl = "write" operator = "write" keyring = "deny" event_prefix "" { policy = "read" }
         agent "a" { policy = "read" } service "s" { policy = "read" intentions = "write" } namespace "n" {}"#;
     let wanted = [
         r#"operator = "write""#,
-        r#"query_prefix "" { policy = "read" }"#,
+        r#"event_prefix "" { policy = "read" }"#,
         r#"intentions in service "s""#,
         "namespace n",
     ];

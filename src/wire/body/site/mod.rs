@@ -126,6 +126,8 @@ wire_structs! {
     pub struct SitePong {
         /// For a link by `retry_join_wan`: servers of the other sites that are linked in that way.
         others: Vec<String> = "Others",
+        /// Whether the server knows no leader.
+        lacks_leader: bool = "LacksLeader",
     }
 
     /// The permissions that a caller has at its own site. They cross a link in place of its token.

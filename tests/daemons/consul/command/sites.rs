@@ -82,6 +82,28 @@ fn sites_without_acls_share_everything_and_a_query_fails_over_to_those_that_live
 }
 
 #[test]
+fn a_copy_displaces_no_site_and_a_restore_after_a_lost_volume_brings_its_grants_back() {
+    let mut first = site("dc1", &[KEY]);
+    let second = site("dc2", &[KEY, &wan(&first)]);
+    until_linked(&second, "dc1");
+    assert!(first.consul().put("secret", "kept"));
+    let read = || second.consul().get("kv/secret?dc=dc1").status;
+    assert_eq!(read(), 200);
+    first.holdfast(&["site", "grant", "--default", "dc2"]).ok();
+    assert_eq!(read(), 403);
+    site("dc1", &[KEY, &wan(&second)]).daemon.log.until("linked to another site named dc1");
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("saved").display().to_string();
+    assert_eq!(first.holdfast(&["operator", "snapshot", "save", &file]).status, Some(0));
+    first.daemon.stop();
+    first = Container::at(first.daemon.rpc, &["-server", "-bootstrap", KEY]);
+    eventually("the new link", || (read() == 404).then_some(()));
+    assert_eq!(first.holdfast(&["operator", "snapshot", "restore", &file]).status, Some(0));
+    assert_eq!((first.consul().get("kv/secret?raw").text().as_str(), read()), ("kept", 403));
+}
+
+#[test]
 fn with_acls_a_caller_gets_what_both_its_rules_for_that_site_and_the_grant_allow() {
     const ACL: &str = "-hcl=acl { enabled = true default_policy = \"deny\" tokens { initial_management = \"root\" } }";
     let first = site("dc1", &[KEY, ACL]);

@@ -141,7 +141,7 @@ fn a_client_without_a_certificate_needs_a_token_for_its_node() {
     client("db", &secret.ca()).daemon.log.until("needs a token with node:write");
     let stranger = Authority::new();
     client("web", &Secret::of(&stranger, &stranger.issue(SERVER, 1)).ca()).daemon.log.until("invalid peer certificate");
-    let web = client("web", &secret.ca());
+    let mut web = client("web", &secret.ca());
     assert!(web.consul().with_token("root").ready().put("a", ""));
     eventually("the client's node", || root.get("catalog/node/web").json().is_object().then_some(()));
     let at = SocketAddr::new(web.daemon.rpc.ip(), https.port());
@@ -160,7 +160,16 @@ fn a_client_without_a_certificate_needs_a_token_for_its_node() {
     let error = conn.call(0, "Node.Register", &json!({ "Node": node, "Region": "global" })).err();
     assert!(error.contains("only the node that it has connected as"), "{error}");
 
+    let next = json!({ "SecretID": "next", "NodeIdentities": [{ "NodeName": "web", "Datacenter": "dc1" }] });
+    assert_eq!(root.request("PUT", "acl/token", next.to_string()).status, 200);
+    let set_token = |caller: Consul| caller.request("PUT", "agent/token/agent", r#"{"Token": "next"}"#).status;
+    assert_eq!([web.consul(), web.consul().with_token("root")].map(set_token), [403, 200]);
     assert_eq!(root.request("DELETE", &format!("acl/token/{}", made["AccessorID"].as_str().unwrap()), "").status, 200);
+    web.daemon.stop();
+    web.start_again();
+    assert!(web.consul().with_token("root").ready().put("a", ""));
+    let own = root.with_token("next").get("acl/token/self").json();
+    assert_eq!(root.request("DELETE", &format!("acl/token/{}", own["AccessorID"].as_str().unwrap()), "").status, 200);
     web.daemon.log.until("does not know the client's token");
     assert_eq!(server.daemon.log.count(token) + web.daemon.log.count(token), 0);
 }
@@ -203,6 +212,24 @@ fn renewed_files_are_taken_up_and_a_refused_pair_stops_no_start() {
 }
 
 #[test]
+fn a_refused_pair_for_https_stops_no_renewal_of_the_members_certificate() {
+    let authority = Authority::new();
+    let [old, new] = [1, 2].map(|serial| authority.issue(SERVER, serial));
+    let [members, https] = [(); 2].map(|()| Secret::of(&authority, &old));
+    let [cert, key] = ["server.pem", "server-key.pem"].map(|name| https.files.folder.join(name));
+    let own = format!("-hcl=tls {{ https {{ cert_file = {cert:?} key_file = {key:?} }} }}");
+    let server =
+        members.start(&["-server", "-bootstrap", STRICT, &own, &format!("-https-port={}", own_address().port())]);
+    fs::write(cert, new.certificate.pem()).unwrap();
+    server.daemon.log.until("does not match the key");
+    members.files.show(&new);
+    eventually("the new certificate", || {
+        let peer = Peer::dial(server.daemon.rpc).secure(&authority.client(Some(&old)), SERVER).ok()?;
+        (peer.server_certificate() == **new.certificate.der()).then_some(())
+    });
+}
+
+#[test]
 fn holdfasts_own_keys_reach_both_halves() {
     let authority = Authority::new();
     let secret = Secret::of(&authority, &authority.issue("server.global.nomad", 1));
@@ -223,4 +250,7 @@ fn a_server_that_only_has_files_serves_clients_with_and_without_tls() {
     server.consul().ready();
     secret.start(&[&join(&server), "-hcl=verify_outgoing = true"]).consul().ready();
     Container::at(own_address(), &[&join(&server)]).consul().ready();
+    // Files that nothing needs stop no start.
+    fs::remove_file(secret.files.folder.join("ca.pem")).unwrap();
+    secret.start(&["-server", "-bootstrap"]).consul().ready();
 }

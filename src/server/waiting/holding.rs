@@ -107,7 +107,8 @@ pub(in crate::server) fn on_read_ready(
     }
     active.retries.start_anew();
     active.caught_up = true;
-    if cx.settings.sites.is_linked(&active.fields.region) && active.fields.region != cx.settings.region {
+    // A call for another site must not run here, even if catching up has just removed the link.
+    if !active.is_for_own_region(cx.settings) && active.query.method.row().crosses {
         return Next::Route;
     }
     // No change would reach such an index, so the caller has it from Consul.

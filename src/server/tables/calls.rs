@@ -261,6 +261,8 @@ pub(in crate::server) struct Abroad {
     /// The caller's rules, which stand for its token there.
     pub(in crate::server) rules: String,
     pub(in crate::server) failover: Option<FailoverRun>,
+    /// The answer to a blocking query, while this server catches up to judge the caller's token again.
+    pub(in crate::server) held: Option<Arc<[u8]>>,
 }
 
 /// The progress of a prepared query through other sites. Meanwhile the call has the request for the present one.

@@ -71,7 +71,10 @@ impl Forwarding {
         if !is_current && (!is_stale_read || may_have_new_token(cx, known, access, &body)) {
             return if known.elsewhere { holding::catch_up(cx, id) } else { Next::Hold };
         }
-        self.send_to_site(cx, id)
+        match cx.calls.active(id).and_then(|active| active.abroad.as_ref()?.held.clone()) {
+            Some(body) => Next::Answer(Reply::of(ReplyResult::Body(body))),
+            None => self.send_to_site(cx, id),
+        }
     }
 
     fn send_to_site(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
@@ -115,7 +118,7 @@ impl Forwarding {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let own = (Arc::clone(&active.query.body), active.fields.clone());
         let failover = Some(FailoverRun { plan, own, asked: 0, fault: None });
-        active.abroad = Some(Box::new(Abroad { rules: String::new(), failover }));
+        active.abroad = Some(Box::new(Abroad { failover, ..Abroad::default() }));
         self.ask_next_site(cx, id)
     }
 
@@ -158,12 +161,16 @@ impl Forwarding {
         id: CallId,
         (result, code): (&ReplyResult, ErrorCode),
     ) -> Option<Next> {
+        let may_lag = cx.settings.acl_enabled && !cx.leader.leads_with_lease(cx.now);
         let active = cx.calls.active(id)?;
         let abroad = active.abroad.as_mut()?;
+        let was_held = abroad.held.take().is_some();
         let (site, method) = (&active.fields.region, active.query.method);
         let is_read = is_repeatable(method);
         let body = match result {
             ReplyResult::Body(body) => body,
+            // The error is this site's.
+            _ if was_held => return None,
             ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
                 // Relays and clients would take these classes for an outage of this site, and wait for its end.
                 let is_cut = matches!(code.class, Class::NotSent | Class::NotLeader)
@@ -182,7 +189,13 @@ impl Forwarding {
                 return Some(self.ask_next_site(cx, id));
             }
         };
-        // The caller may have lost permissions while its query waited there.
+        // The caller may have lost permissions while its query waited there, which a follower may not know yet.
+        if may_lag && is_read && !was_held && active.fields.min_query_index > 0 && !active.fields.allow_stale {
+            abroad.held = Some(Arc::clone(body));
+            active.caught_up = false;
+            active.retries.start_anew();
+            return Some(Next::Route);
+        }
         let state = cx.current_state.load();
         let token = (text_at(&active.query.body, &["AuthToken"]).unwrap_or_default(), method.row().of_consul);
         let name = state.site_link(&site.to_ascii_lowercase()).map_or(site, |link| &link.name);

@@ -182,6 +182,12 @@ pub mod sim {
     pub mod scenarios {
         pub use crate::sim::scenarios::Scenario;
     }
+    pub mod sites {
+        pub use crate::sim::sites::Sites;
+        pub use crate::sim::sites::callers::{Ended, Failure};
+        pub use crate::sim::sites::credentials::{SiteKey, caller_rules, methods, site_token, streaming_methods};
+        pub use crate::sim::sites::layout::{SECRET_START, SITE_NAMES, root_token};
+    }
     pub mod uplinks {
         pub use crate::sim::uplinks::Uplink;
     }

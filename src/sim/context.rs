@@ -25,6 +25,7 @@ use super::nemesis::ClusterNemesis;
 use super::network::{LinkId, Network, Side};
 use super::options::Options;
 use super::oracle::Oracle;
+use super::sites::layout::SiteContext;
 use super::trace::Trace;
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
@@ -212,6 +213,8 @@ pub struct SimContext {
     pub quiet: bool,
     /// The sessions of the clients that write exactly once.
     pub(crate) holders: Vec<ClientSession>,
+    /// The further state of a world with several sites.
+    pub(super) sites: Option<SiteContext>,
     next_nonce: u64,
 }
 
@@ -272,6 +275,7 @@ impl SimContext {
             fleet,
             quiet: false,
             holders: Vec::new(),
+            sites: None,
             next_nonce: 0,
             options,
         }

@@ -95,7 +95,9 @@ impl Options {
 
     /// Whether a host's server founds a cluster without waiting for others.
     pub(super) fn founds_alone(&self, host: HostNumber) -> bool {
-        self.servers == 1 || self.forming.is_some_and(|it| it.shape == Shape::Alone && it.special == host)
+        self.servers == 1
+            || self.forming.is_some_and(|it| it.shape == Shape::Alone && it.special == host)
+            || self.site_sizes.get(self.site_of(host)) == Some(&1)
     }
 
     /// Returns the name and port that lead to a host, whatever its address is.

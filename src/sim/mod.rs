@@ -6,7 +6,7 @@
 //! no real clock, socket, file or thread. (R7.1 to R7.4, R7.15; models: TigerBeetle `src/vopr.zig`, FoundationDB.)
 //!
 //! The module is always compiled, so that its tests need no feature. Its connections are in plain text, because TLS
-//! uses its own randomness, which no seed reproduces.
+//! uses its own randomness, which no seed reproduces. Only those between sites have TLS, whose sizes are fixed.
 //!
 //! | Part | Modules |
 //! |---|---|
@@ -18,6 +18,7 @@
 //! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `bad_days`, `operations` |
 //! | Clusters that form as Consul's do, servers that leave, and the replacement of all | [`forming`] |
 //! | Two such clusters with their agents, on one network that reuses addresses | [`projects`] |
+//! | Clusters that are linked as sites | [`sites`] |
 //! | Recorded requests and replies, and the reference log | [`history`], `samples`, `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
@@ -47,6 +48,7 @@ pub(crate) mod projects;
 mod report;
 mod samples;
 pub(crate) mod scenarios;
+pub(crate) mod sites;
 mod space_checks;
 pub(crate) mod trace;
 pub(crate) mod uplinks;

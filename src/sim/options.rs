@@ -49,6 +49,8 @@ pub struct Options {
     pub spares: usize,
     /// The way in which the cluster forms, unless all initial servers expect and name each other.
     pub forming: Option<Forming>,
+    /// Number of servers of each site, if the servers form several clusters. Each of the first sites gets one relay.
+    pub site_sizes: Vec<usize>,
     /// Number of relays. If there are any, all clients but an agent's connect through a relay.
     pub relays: usize,
     /// Number of machines whose relay runs the node agent. One of them has two clients of its own.
@@ -155,6 +157,7 @@ impl Options {
             servers: 1,
             spares: 0,
             forming: None,
+            site_sizes: Vec::new(),
             relays: 0,
             agents: 0,
             disk_blocks: true,

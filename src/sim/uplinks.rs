@@ -65,7 +65,8 @@ impl Options {
     /// Returns the smallest buffer of a connection that this party dials.
     pub(super) fn least_buffer_bytes(&self, from: Party) -> usize {
         let is_limited = matches!(from, Party::Host(_)) && !self.uplinks.is_empty();
-        if is_limited || self.has_large_values() || self.has_full_memory { BUFFER_BYTES } else { 0 }
+        let is_beside_sites = matches!(from, Party::Client(_)) && !self.site_sizes.is_empty();
+        if is_limited || is_beside_sites || self.has_large_values() || self.has_full_memory { BUFFER_BYTES } else { 0 }
     }
 }
 

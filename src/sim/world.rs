@@ -81,6 +81,11 @@ impl World {
         nemesis::plan(&mut cx);
         agents::faults::plan(&mut cx);
         agents::turns::plan(&mut cx);
+        World::of(cx, clients, end)
+    }
+
+    /// Creates a simulation that has only the events in the context's queue.
+    pub(super) fn of(cx: SimContext, clients: Vec<Client>, end: Instant) -> World {
         let processes = cx.hosts.iter().map(|_| None).collect();
         let wants = vec![None; cx.hosts.len()];
         World { cx, processes, timer_cache: wants, clients, end, broken: false }
@@ -133,6 +138,7 @@ impl World {
             }
         } else if let Some((_, host)) = own {
             self.clear_timer_cache(Some(host));
+            self.cx.enter_site_of(host);
             let process = self.processes.get_mut(host).and_then(Option::as_mut);
             if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.cx)) {
                 self.cx.violation(format!("server {host} is never at rest: time-outs without end for {machine}"));
@@ -156,7 +162,7 @@ impl World {
     }
 
     /// Clears the cached timer of one host's process, or of all.
-    fn clear_timer_cache(&mut self, host: Option<HostNumber>) {
+    pub(super) fn clear_timer_cache(&mut self, host: Option<HostNumber>) {
         let all = self.timer_cache.iter_mut().enumerate();
         all.filter(|(one, _)| host.is_none_or(|host| host == *one)).for_each(|(_, wants)| *wants = None);
     }
@@ -195,6 +201,7 @@ impl World {
     }
 
     pub(super) fn feed(&mut self, host: HostNumber, input: Input<'_>) {
+        self.cx.enter_site_of(host);
         if let Some(process) = self.processes.get_mut(host).and_then(Option::as_mut) {
             process.feed(&mut self.cx, input);
         }
@@ -253,6 +260,7 @@ impl World {
                 if process.paused_until > self.cx.now {
                     self.cx.queue.push(process.paused_until, Event::Process(incarnation, inner));
                 } else {
+                    self.cx.enter_site_of(process.host);
                     process.inner(&mut self.cx, inner);
                 }
             }
@@ -272,6 +280,7 @@ impl World {
     }
 
     fn net(&mut self, net: NetEvent) {
+        let Some(net) = self.cx.divert_to_outsider(net) else { return };
         let actor = self.actor(&net);
         let host = match actor {
             Some(Party::Host(host)) => Some(host),
@@ -285,6 +294,7 @@ impl World {
             return;
         }
         let cx = &mut self.cx;
+        host.into_iter().for_each(|host| cx.enter_site_of(host));
         let process = host.and_then(|host| self.processes.get_mut(host)?.as_mut());
         let client = match actor {
             Some(Party::Client(client)) => self.clients.get_mut(client),
@@ -343,6 +353,7 @@ impl World {
         if self.process(host).is_some() || self.cx.host(host).gone {
             return;
         }
+        self.cx.enter_site_of(host);
         let incarnation = self.cx.history.incarnations.len();
         let (started, applied) = (self.cx.now, BTreeMap::new());
         let incarnation_of = ProcessRecord {
@@ -367,6 +378,7 @@ impl World {
     /// Ends a host's process and schedules a restart.
     pub(super) fn die(&mut self, host: HostNumber) {
         let Some(mut process) = self.processes.get_mut(host).and_then(Option::take) else { return };
+        self.cx.enter_site_of(host);
         process.end(&mut self.cx);
         let now = self.cx.now;
         self.cx.host(host).disk_fails = false;

@@ -31,6 +31,7 @@ mod scripted;
 mod search;
 mod second_engine;
 mod services;
+mod sites;
 mod slow_disks;
 mod slow_links;
 mod small_disks;

@@ -125,7 +125,7 @@ impl Process {
             replica,
             ..cx.options.settings(host, incarnation, cluster)
         };
-        let settings = cx.with_forming(host, settings);
+        let settings = cx.with_site(host, cx.with_forming(host, settings));
         let server = Box::new(Server::new(cx.with_agent(host, settings), Arc::clone(&current_state), shown, wall));
         cx.trace.step("start", &[incarnation as u64, current_state.load().index().0]);
         let mut process = Process {
@@ -504,7 +504,7 @@ fn trace_input(cx: &mut SimContext, input: &Input<'_>) {
         Input::Accepted { conn, .. } => cx.trace.step("accepted", &[now, conn.0]),
         Input::Received { conn, bytes } => {
             cx.trace.step("received", &[now, conn.0]);
-            cx.trace.bytes(bytes);
+            cx.trace_payload(bytes);
         }
         Input::Eof { conn } => cx.trace.step("eof", &[now, conn.0]),
         Input::Failed { conn, .. } => cx.trace.step("failed", &[now, conn.0]),

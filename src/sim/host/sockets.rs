@@ -172,7 +172,7 @@ impl Process {
             match written {
                 WriteResult::Took(taken) => {
                     cx.trace.step("wrote", &[conn.0, taken as u64]);
-                    cx.trace.bytes(self.server.to_send(conn).get(..taken).unwrap_or_default());
+                    cx.trace_payload(self.server.to_send(conn).get(..taken).unwrap_or_default());
                     if taken == whole && side == Side::Client && cx.fault(Mutant::RetrySentWrite, 100) {
                         socket.unreported = taken;
                         return;

@@ -221,6 +221,24 @@ pub enum Mutant {
     WaitOutDrain,
     /// The other servers do not recognize the waiters in a leader's list, so the next leader knows no order.
     ForgetLockOrder,
+    /// A write for another site loses its region, and is made at home.
+    SiteLoseRegion,
+    /// A write is proposed a second time.
+    SiteWriteTwice,
+    /// A request has its token in a second field, which nobody removes.
+    SiteLeakToken,
+    /// A new grant is acknowledged but not stored.
+    SiteKeepGrant,
+    /// An unlinking is acknowledged but not made.
+    SiteKeepLink,
+    /// A revocation of a token is acknowledged but not made.
+    SiteKeepToken,
+    /// A lookup that fails gets the last answer instead.
+    SiteOldAnswer,
+    /// A lookup that fails gets an empty answer instead.
+    SiteEmptyAnswer,
+    /// Errors are late while a path is cut.
+    SiteLateError,
 }
 
 impl Mutant {
@@ -311,6 +329,19 @@ impl Mutant {
         Mutant::ReuseEpoch,
         Mutant::EarlyTakeover,
         Mutant::TakeForSuccess,
+    ];
+
+    /// The mutants of the boundary between sites.
+    pub const OF_SITES: [Mutant; 9] = [
+        Mutant::SiteLoseRegion,
+        Mutant::SiteWriteTwice,
+        Mutant::SiteLeakToken,
+        Mutant::SiteKeepGrant,
+        Mutant::SiteKeepLink,
+        Mutant::SiteKeepToken,
+        Mutant::SiteOldAnswer,
+        Mutant::SiteEmptyAnswer,
+        Mutant::SiteLateError,
     ];
 
     /// Returns whether the mutant needs several servers.

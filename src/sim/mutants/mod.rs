@@ -6,6 +6,7 @@ mod kv;
 pub(super) mod relay;
 mod services;
 pub(super) mod sessions;
+pub(super) mod sites;
 pub(super) mod vars;
 
 /// Returns the offset at which `part` first occurs in `bytes`.

@@ -49,6 +49,7 @@ impl VarMutants {
         }
         super::kv::proposals(cx, state, proposals);
         super::services::proposals(cx, proposals);
+        super::sites::proposals(cx, proposals);
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
             let command = match &mut proposal.command {

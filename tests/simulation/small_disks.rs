@@ -36,7 +36,7 @@ fn full_disks_refuse_writes_and_nothing_is_wrong() {
 #[test]
 #[ignore = "needs an optimized build"]
 fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
-    for key_writers in [13, 26] {
+    for key_writers in [14, 26] {
         let report = run(Options { key_writers, ..Options::with_consul(899_441_347_535) });
         assert!(report.violations.is_empty(), "{key_writers}: {}", report.violations.join("\n"));
     }

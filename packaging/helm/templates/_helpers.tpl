@@ -47,7 +47,7 @@ env:
 {{/* The arguments that servers and agents share. */}}
 {{- define "holdfast.args" -}}
 - agent
-- -datacenter={{ .Values.datacenter }}
+- -datacenter={{ required "datacenter must not be empty" .Values.datacenter }}
 - -advertise=$(POD_IP)
 - -client=0.0.0.0
 - -retry-join={{ .Release.Name }}-servers.{{ .Release.Namespace }}.svc

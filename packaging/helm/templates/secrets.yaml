@@ -35,13 +35,16 @@ data: {{ toJson .data }}
     {{- $own := printf "%s.%s.consul" (ternary "server" "client" $isServer) (lower $.Values.datacenter) }}
     {{- $names := list $own "localhost" $service }}
     {{- range list "" ".svc" ".svc.cluster.local" }}{{ $names = append $names (print $service "." $namespace .) }}{{ end }}
-    {{- if $isServer }}{{ $names = concat $names $.Values.tls.extraNames }}{{ end }}
+    {{- $ips := list "127.0.0.1" }}
+    {{- range ternary ($.Values.tls.extraNames | default list) list $isServer }}
+      {{- if regexMatch "^[0-9.]+$|:" . }}{{ $ips = append $ips . }}{{ else }}{{ $names = append $names . }}{{ end }}
+    {{- end }}
     {{- $name := print $release "-" $role "-tls" }}
-    {{- $stamp := list $names $ca.Cert (toString $.Values.tls.renewal) | toJson | sha256sum }}
+    {{- $stamp := list $names $ips $ca.Cert (toString $.Values.tls.renewal) | toJson | sha256sum }}
     {{- $old := lookup "v1" "Secret" $namespace $name }}
     {{- $data := $old.data }}
     {{- if ne $stamp (dig "metadata" "annotations" "holdfast/made-for" "" $old) }}
-      {{- $new := genSignedCert $own (list "127.0.0.1") $names 365 $ca }}
+      {{- $new := genSignedCert $own $ips $names 365 $ca }}
       {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
     {{- end }}
     {{- include "holdfast.secret" (dict "name" $name "stamp" $stamp "data" $data) }}

@@ -29,7 +29,7 @@ fn wants(name: &str) -> Requirement {
     match right {
         "none" | "not served" | "nobody" => Requirement::Nothing,
         "a token" => Requirement::Token,
-        "own secret" | "own session" => Requirement::Proof,
+        "own secret" | "own session" | "a site's key" => Requirement::Proof,
         "filtered" => Requirement::CutDown,
         "management" | "own, or management" | "a join token, or management" | "acl, or management" => {
             Requirement::Management

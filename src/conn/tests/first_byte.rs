@@ -3,7 +3,7 @@
 use super::*;
 use crate::conn::Protocol;
 use crate::wire::first_byte::FirstByte;
-use crate::wire::first_byte::{INTRODUCTION, SITE};
+use crate::wire::first_byte::SITE;
 
 // R1.17, R1.29: each byte of a plain connection without TLS.
 #[test]
@@ -17,7 +17,6 @@ fn first_byte_selects_the_protocol_or_is_refused() {
                 assert_eq!(rig.conn.protocol(), Protocol::Rpc(known));
                 continue;
             }
-            None if byte == INTRODUCTION => assert_eq!(rig.causes(), [Cause::Introduction]),
             None if byte == SITE => assert_eq!(rig.events[0], Event::Site(None)),
             None => {
                 assert_eq!(rig.causes(), [Cause::UnknownByte]);

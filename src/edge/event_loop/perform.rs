@@ -323,6 +323,10 @@ impl<M: Machine> EventLoop<M> {
         self.reload_wanted |= reloader.ended();
         let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
             new.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+            if new.wants_all {
+                // The signal reaches the server's event loop too.
+                signal_hook::low_level::raise(signal_hook::consts::SIGHUP).map_err(|error| error.to_string())?;
+            }
             reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
         });
         let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));

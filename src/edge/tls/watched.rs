@@ -162,10 +162,13 @@ fn with_kept(config: &Config) -> Option<Config> {
 /// The configured files cannot be used, and there are no good kept ones.
 pub(in crate::edge) fn read_or_kept(config: &Config, region: &str, now: WallTime) -> Result<Certificates, Vec<Fault>> {
     let mut all = Certificates::default();
+    let is_consuls_server = config.tls.agent.domain.is_some() && config.relay.is_none();
     for part in PARTS {
         let good = |config: &Config| read_good(config, part, region, now).ok();
         let found = (!files(config, part).is_empty()).then(|| good(config).or_else(|| good(&with_kept(config)?)));
         match found.flatten().map_or_else(|| read(config, part, region, now), Ok) {
+            // The server's own agent could not reach it.
+            Ok(Renewal::Members(tls)) if is_consuls_server && !tls.faults.is_empty() => return Err(tls.faults),
             Ok(Renewal::Members(tls)) => all.tls = *tls,
             Ok(Renewal::Https(security)) => all.consul = security,
             // No member needs these files.

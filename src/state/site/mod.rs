@@ -83,7 +83,11 @@ impl Sites {
     fn end_links(&mut self, index: Index) {
         self.identity = None;
         self.remove_where(index, SiteLink::is_pending);
-        self.restage(index, |_| LinkStage::Ended);
+        for row in self.rows.clone().rows() {
+            // An intruder may have changed a grant. Without one, a link by `retry_join_wan` may allow everything.
+            let grant = row.link.grant.clone().filter(|_| row.link.is_wan);
+            self.put(index, SiteLink { stage: LinkStage::Ended, grant, ..row.link.clone() });
+        }
     }
 
     fn put(&mut self, index: Index, link: SiteLink) {
@@ -96,9 +100,11 @@ impl Sites {
         }
     }
 
-    fn restage(&mut self, index: Index, next: impl Fn(LinkStage) -> LinkStage) {
+    fn turn_off(&mut self, index: Index) {
+        self.remove_where(index, SiteLink::is_pending);
         for row in self.rows.clone().rows() {
-            self.put(index, SiteLink { stage: next(row.link.stage), ..row.link.clone() });
+            let stage = if row.link.stage == LinkStage::Linked { LinkStage::Off } else { row.link.stage };
+            self.put(index, SiteLink { stage, ..row.link.clone() });
         }
     }
 
@@ -225,8 +231,7 @@ fn on_restore(restored: &mut State, current: &State, index: Index) {
     let (saved, own) = (&mut restored.sites, &current.sites);
     let has_key = saved.identity.is_some() || own.identity.is_some();
     if saved.decided_at > own.decided_at && (own.decided_at == 0 || saved.first_key == own.first_key) {
-        saved.remove_where(index, SiteLink::is_pending);
-        saved.restage(index, |stage| if stage == LinkStage::Linked { LinkStage::Off } else { stage });
+        saved.turn_off(index);
     } else {
         let former = std::mem::replace(saved, own.clone());
         // A site that has lost its data has been linked again by `retry_join_wan`, without its grants.

@@ -57,7 +57,7 @@ fn prepare(root: &Consul, pattern: &str, node: &str, rpc: &str) -> (String, Stri
     }
     let session = || root.session(r#"{"TTL": "1h", "Checks": []}"#);
     let outside = json!({ "Node": "outside", "Address": "192.0.2.1" });
-    let prepared = json!({ "Name": "web", "Service": { "Service": "web" } });
+    let prepared = json!({ "Name": "web", "Service": { "Service": "consul" } });
     let name = match path {
         "query/:/explain" | "query/:/execute" | "query/:" | "query" => {
             root.request("POST", "query", prepared.to_string());

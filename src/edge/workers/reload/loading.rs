@@ -89,6 +89,8 @@ pub(crate) struct ServiceFiles {
     pub(super) given: GivenSecrets,
     pub(super) files: NodeFiles,
     pub(in crate::edge) warnings: Vec<String>,
+    /// Whether the whole process is to read its settings too, as Consul does for `agent/reload`.
+    pub(in crate::edge) wants_all: bool,
 }
 
 impl ServiceFiles {
@@ -114,7 +116,8 @@ impl ServiceFiles {
         }
         let [default, dns] = configured_tokens(&config)?;
         files.settle_tokens(&config, [&default, &dns], &tokens).map_err(|why| vec![why])?;
-        Ok(ServiceFiles { node: config.node, given: config.given, files, warnings })
+        let wants_all = reads_services && config.like_consul.is_consul_agent;
+        Ok(ServiceFiles { node: config.node, given: config.given, files, warnings, wants_all })
     }
 }
 

@@ -160,8 +160,10 @@ impl Forwarding {
             return;
         }
         watched.greetings += 1;
-        let nth = watched.greetings % watched.usable().count().max(1);
-        let Some(to) = watched.usable().nth(nth).cloned() else { return };
+        // A site that has yet to store the link refuses the pings.
+        let has_usable = watched.usable().next().is_some();
+        let all = Vec::from_iter(watched.servers.iter().filter(|(_, far)| !has_usable || !far.is_down));
+        let Some(to) = all.get(watched.greetings % all.len().max(1)).map(|(to, _)| Arc::clone(to)) else { return };
         let request = OutboundRequest::of(methods::SiteGreet, watched.sent.insert(hello));
         self.outbound.end_backoff(&to);
         let limit = Deadline::at(cx.now + GREETING_LIMIT);
@@ -208,7 +210,7 @@ impl Forwarding {
         let is_answered = matches!(how, OutboundResult::Answered(_));
         let result = how.answer();
         match call {
-            SiteCall::Ping(id, sent_at) => self.on_site_pinged(cx, (&id, to), sent_at, result),
+            SiteCall::Ping(id, sent_at) => self.on_site_pinged(cx, (&id, to), sent_at, (result, is_answered)),
             SiteCall::Greeting(id) => {
                 let Some(watched) = self.sites.watched.get_mut(&id) else { return };
                 watched.accepted = watched.sent.take().filter(|_| result.is_ok());
@@ -231,7 +233,7 @@ impl Forwarding {
         cx: &mut ServerContext<'_>,
         (id, to): (&str, &Arc<str>),
         sent_at: Instant,
-        result: Result<Box<[u8]>, Refusal>,
+        (result, is_answered): (Result<Box<[u8]>, Refusal>, bool),
     ) {
         let Some(watched) = self.sites.watched.get_mut(id) else { return };
         let Some(far) = watched.servers.get_mut(to) else { return };
@@ -261,8 +263,11 @@ impl Forwarding {
             (true, false) => cx.outputs.log(Level::Info, format!("site answers again: site={name}")),
             _ => {}
         }
-        if result.is_err() {
-            self.drop_site_server(cx, to);
+        match result {
+            Ok(_) => {}
+            // The connection works, and may carry a greeting.
+            Err(_) if is_answered => self.abandon_site_calls(cx, to),
+            Err(_) => self.drop_site_server(cx, to),
         }
     }
 

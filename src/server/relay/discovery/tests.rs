@@ -80,6 +80,7 @@ fn outdated_server_table_is_ignored() {
 
 /// The behaviour of a simulated server.
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "a test has few servers")]
 enum Server {
     Dead,
     Stalled,

@@ -220,6 +220,7 @@ fn a_refused_pair_for_https_stops_no_renewal_of_the_members_certificate() {
     let own = format!("-hcl=tls {{ https {{ cert_file = {cert:?} key_file = {key:?} }} }}");
     let server =
         members.start(&["-server", "-bootstrap", STRICT, &own, &format!("-https-port={}", own_address().port())]);
+    server.consul().ready();
     fs::write(cert, new.certificate.pem()).unwrap();
     server.daemon.log.until("does not match the key");
     members.files.show(&new);
@@ -227,6 +228,20 @@ fn a_refused_pair_for_https_stops_no_renewal_of_the_members_certificate() {
         let peer = Peer::dial(server.daemon.rpc).secure(&authority.client(Some(&old)), SERVER).ok()?;
         (peer.server_certificate() == **new.certificate.der()).then_some(())
     });
+}
+
+#[test]
+fn consuls_reload_closes_the_port_to_members_without_tls() {
+    let authority = Authority::new();
+    let secret = Secret::of(&authority, &authority.issue(SERVER, 1));
+    let file = secret.files.folder.join("verify.hcl");
+    fs::write(&file, "verify_outgoing = true").unwrap();
+    let server = secret.start(&["-server", "-bootstrap", &format!("-config-file={}", file.display())]);
+    server.consul().ready();
+    fs::write(&file, "verify_outgoing = true verify_incoming_rpc = true").unwrap();
+    server.consul().request("PUT", "agent/reload", "");
+    let _client = Container::at(own_address(), &[&join(&server)]);
+    server.daemon.log.until("non-TLS connection");
 }
 
 #[test]

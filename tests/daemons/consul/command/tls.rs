@@ -166,6 +166,8 @@ fn a_client_without_a_certificate_needs_a_token_for_its_node() {
     assert_eq!([web.consul(), web.consul().with_token("root")].map(set_token), [403, 200]);
     assert_eq!(root.request("DELETE", &format!("acl/token/{}", made["AccessorID"].as_str().unwrap()), "").status, 200);
     web.daemon.stop();
+    let stored = fs::read_to_string(web.volume.path().join("holdfast/agent/default-token.json")).unwrap();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&stored).unwrap()["agent_of_api"], "next");
     web.start_again();
     assert!(web.consul().with_token("root").ready().put("a", ""));
     let own = root.with_token("next").get("acl/token/self").json();
@@ -202,6 +204,11 @@ fn renewed_files_are_taken_up_and_a_refused_pair_stops_no_start() {
     eventually("the refusal", || health(&server).contains("certificate_refused").then_some(()));
     assert!(shows(&new));
     server.daemon.stop();
+    // Format 1 of the kept pair.
+    let [cert, key] = ["server.pem", "server-key.pem"].map(|name| secret.files.folder.join(name));
+    let (pem, key_pem) = (new.certificate.pem(), fs::read_to_string(&key).unwrap());
+    let kept = format!("format 1 of {} and {}\n{pem}\n{key_pem}", cert.display(), key.display());
+    assert!(fs::read_to_string(server.volume.path().join("holdfast/last-tls.pem")).unwrap() == kept);
     server.start_again();
     server.consul().ready();
     server.daemon.log.until("does not match the key");

@@ -389,7 +389,7 @@ pub struct Ctx {
     pub history_space: history::HistorySpace,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
-    /// What this server has found out about the linked sites.
+    /// The reachability of the linked sites, as this server sees it.
     pub sites: Arc<BTreeMap<String, site::SiteReach>>,
 }
 

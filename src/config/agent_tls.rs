@@ -1,4 +1,4 @@
-//! What `holdfastd agent` adds to the keys of `[tls]`, so that Consul's settings keep their meaning.
+//! The TLS settings of `holdfastd agent` beyond `[tls]`, with which Consul's settings keep their meaning.
 
 use super::TlsConfig;
 

@@ -74,7 +74,7 @@ pub struct Overrides {
     pub dev: bool,
     /// Whether a relay may start without servers, and wait for Consul's `agent/join`.
     pub awaits_join: bool,
-    /// What `holdfastd agent` adds to `[tls]`.
+    /// The further TLS settings of `holdfastd agent`.
     pub agent_tls: AgentTls,
     /// Each `--set`, in the order of the command line. The options above take precedence.
     pub set: Vec<Assignment>,

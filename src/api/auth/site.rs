@@ -31,7 +31,7 @@ const START: &str = "\u{1}site ";
 pub(crate) const RULES_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of a caller's policies, each of which is parsed for each call.
 const POLICIES_MAX: usize = 256;
-/// What stands in place of the rules if the server has verified the proofs of `retry_join_wan`.
+/// The marker that replaces the rules if the server has verified the proofs of `retry_join_wan`.
 pub(crate) const ADMITTED: &str = "admitted";
 
 /// Returns the pass of the site whose key has this seed.

@@ -42,7 +42,7 @@ const ADDRESS_BYTES_MAX: usize = 260;
 /// Maximum size of a grant, in bytes.
 const GRANT_BYTES_MAX: usize = 16 * 1024;
 
-/// What a server has found out about another site.
+/// The reachability of another site, as one server sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SiteReach {
     /// The time that the nearest of its servers takes to answer; `None` while none does.

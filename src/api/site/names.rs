@@ -10,7 +10,7 @@ const RESERVED: [&str; 7] = ["service", "node", "addr", "query", "dc", "ns", "ap
 /// Checks that a name can be a site's.
 ///
 /// # Errors
-/// It could not stand in a DNS name.
+/// The name is no DNS label, or is reserved.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     if is_label(name.as_bytes()) && !RESERVED.iter().any(|word| word.eq_ignore_ascii_case(name)) {
         return Ok(());

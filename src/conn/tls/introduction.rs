@@ -20,7 +20,7 @@ const FRAME_BYTES_MAX: usize = 8 * 1024;
 const NAME_BYTES_MAX: usize = 128;
 const MALFORMED: &str = "the introduction is malformed or too long";
 
-/// What a client without a certificate says about itself.
+/// The name and the token of a client without a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
     pub(crate) node: String,

@@ -1,4 +1,4 @@
-//! What a process in a pod learns from Kubernetes: its own name, the pods to join, and the keys of service accounts.
+//! A pod's lookups in Kubernetes: its own name, the pods to join, and the keys of service accounts.
 
 pub(in crate::edge) mod api_server;
 pub(in crate::edge) mod pod_name;

@@ -209,7 +209,7 @@ pub(in crate::edge) fn read_again(config: &Config, part: Part, in_use: Option<Co
     }
 }
 
-/// What a process knows of a part's files.
+/// The state of the readings of a part's files.
 #[derive(Debug, Default)]
 pub(in crate::edge) struct Watch {
     /// The contents that are in use; `None` until the first good reading after a start or a reload.

@@ -75,7 +75,7 @@ pub(super) struct ConnInfo {
     owner_uid: Option<u32>,
     /// Whether the peer has come to the Consul port from `consul.local_networks`, and not through a balancer.
     is_in_local_network: bool,
-    /// What a client without a certificate has shown, and the time from which that must be checked again.
+    /// The introduction of a client without a certificate, and the time from which that must be checked again.
     introduced: Option<Box<(Introduction, Instant)>>,
     pub(super) node: Option<Arc<str>>,
     pub(super) busy: BusyStreams,

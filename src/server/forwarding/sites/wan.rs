@@ -128,7 +128,8 @@ impl Forwarding {
         let may_greet = !is_off && self.sites.own.is_some() && !self.known_leader(cx).is_barred;
         for address in Vec::from_iter(due.filter(|_| may_greet).map(|(address, _)| address.clone())) {
             self.sites.wan.targets.entry(address.clone()).or_default().not_before = cx.now + 2 * GREETING_LIMIT;
-            let (hello, to) = (SiteHello { is_named: None, ..self.greeting(cx, "", true) }, pooled("", true, &address));
+            let (admission, to) = (self.sites.admission(cx.settings), pooled("", true, &address));
+            let hello = SiteHello { is_named: None, admission, ..self.greeting(cx, "") };
             self.outbound.end_backoff(&to);
             let (request, deadline) =
                 (OutboundRequest::of(methods::SiteGreet, &hello), Deadline::at(cx.now + GREETING_LIMIT));

@@ -44,7 +44,7 @@ pub(super) fn shown(text: &str) -> String {
     without_prefixes(text).chars().filter(|it| !it.is_control()).take(FAULT_CHARS_MAX).collect()
 }
 
-/// What is known about one server of another site.
+/// The results of the pings to one server of another site.
 #[derive(Default)]
 struct Far {
     /// The time of its last answer to a ping, smoothed; `None` before the first and while it is down.
@@ -135,13 +135,12 @@ impl Forwarding {
     }
 
     /// Returns this site's description of itself for the site with this name.
-    pub(super) fn greeting(&mut self, cx: &ServerContext<'_>, name: &str, is_wan: bool) -> SiteHello {
+    pub(super) fn greeting(&mut self, cx: &ServerContext<'_>, name: &str) -> SiteHello {
         SiteHello {
             name: cx.settings.datacenter.clone(),
             servers: server_addresses(cx.ctx),
             has_acls: cx.settings.acl_enabled,
             is_named: cx.leader.serves().then(|| self.sites.wan.names(name)),
-            admission: is_wan.then(|| self.sites.admission(cx.settings)).flatten(),
             ..SiteHello::default()
         }
     }
@@ -154,7 +153,7 @@ impl Forwarding {
             return watched.accepted = None;
         }
         let SiteLink { name, invitation, signature, is_wan, .. } = watched.link.clone();
-        let hello = SiteHello { invitation, signature, ..self.greeting(cx, &name, is_wan) };
+        let hello = SiteHello { invitation, signature, ..self.greeting(cx, &name) };
         let Some(watched) = self.sites.watched.get_mut(id) else { return };
         if watched.is_refused || watched.accepted.as_ref() == Some(&hello) {
             return;
@@ -164,7 +163,10 @@ impl Forwarding {
         let has_usable = watched.usable().next().is_some();
         let all = Vec::from_iter(watched.servers.iter().filter(|(_, far)| !has_usable || !far.is_down));
         let Some(to) = all.get(watched.greetings % all.len().max(1)).map(|(to, _)| Arc::clone(to)) else { return };
-        let request = OutboundRequest::of(methods::SiteGreet, watched.sent.insert(hello));
+        watched.sent = Some(hello.clone());
+        // Each signature differs, so the proofs are no part of the greetings that are compared.
+        let admission = is_wan.then(|| self.sites.admission(cx.settings)).flatten();
+        let request = OutboundRequest::of(methods::SiteGreet, &SiteHello { admission, ..hello });
         self.outbound.end_backoff(&to);
         let limit = Deadline::at(cx.now + GREETING_LIMIT);
         self.call(cx, &to, Purpose::Site(SiteCall::Greeting(id.to_owned())), request, Some(limit));

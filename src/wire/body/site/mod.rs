@@ -107,7 +107,7 @@ wire_structs! {
         ..write: WriteRequest,
     }
 
-    /// What a site shows instead of an invitation. Both parts vouch for its key and its name.
+    /// The proofs that replace an invitation. Both vouch for the site's key and its name.
     pub struct WanAdmission {
         /// The proof of the gossip key; empty without one.
         proof: String = "Proof",
